@@ -112,6 +112,23 @@ def test_an_unknown_authority_is_refused(
     run(main)
 
 
+@each_library
+def test_other_clients_still_verify_their_own_host_name(
+    run: Run, secure: Secure, key: str, library: str
+) -> None:
+    """From redis-py 8.2 on, clients with equal TLS settings share one SSLContext."""
+
+    async def main() -> None:
+        client, other = secure.by_url(library), secure.by_url(library, "127.0.0.1")
+        async with Redisson(client, key=key):
+            with pytest.raises(errors_of(library).ConnectionError):
+                await other.ping()
+        await close_client(client)
+        await close_client(other)
+
+    run(main)
+
+
 def test_no_tls_where_the_client_wants_it(run: Run, any_server: Server, secure: Secure, key: str) -> None:
     """A plain server is never spoken to in the clear."""
 
