@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Sequence
 
@@ -44,10 +45,19 @@ def hide(text: str, login: Sequence[str]) -> str:
     return f"{shown[: found.start(1)]}***"
 
 
-def hidden(error: Exception, login: Sequence[str]) -> Exception:
-    """The error, or one like it that shows nothing of a login; nor do local variables, since it forgets where it came
-    from. (To clear its frames would end a task of the client's that has passed it on, and still runs.)"""
-    chained = list(chain(error))
+def hidden(error: Exception, login: Sequence[str], handled: BaseException | None = None) -> Exception:
+    """Return the error, or a copy of it whose message shows no credentials.
+
+    Tracebacks are dropped, because their local variables hold credentials. Clearing the frames instead would end a
+    running task of the client that has passed the error on.
+
+    Args:
+        error: the exception that the client raised.
+        login: the user name and the password, or the password alone.
+        handled: the exception that the application was handling before the failed call. Python chains it to `error`,
+            but it belongs to the application and keeps its traceback.
+    """
+    chained = [error, *itertools.takewhile(lambda each: each is not handled, list(chain(error))[1:])]
     for each in chained if any(login) else ():
         each.__traceback__ = None
     said = [str(each) for each in chained]

@@ -1,0 +1,85 @@
+"""Pass the new tokens of a streaming credential provider on to the connections of locks.
+
+This is the only place that modifies an object of the client. A provider may support a single listener, which is the
+client, and redis-py dispatches no event for a new token: it only calls `re_auth_callback` on each pool. So that method
+is wrapped, once per pool. Its argument, result and exceptions pass through unchanged.
+"""
+
+from __future__ import annotations
+
+import functools
+import weakref
+from collections.abc import Callable, Mapping
+from typing import Protocol
+
+from .._core import _sessions
+
+
+class Token(Protocol):
+    """redis-py's `TokenInterface`."""
+
+    def try_get(self, key: str) -> str: ...
+
+    def get_value(self) -> str: ...
+
+
+class Pool(Protocol):
+    """A connection pool, or a node of an asyncio cluster client."""
+
+    connection_kwargs: Mapping[str, object]
+    re_auth_callback: Callable[[Token], object]
+
+
+_wrapped_pools: weakref.WeakValueDictionary[int, Pool] = (
+    weakref.WeakValueDictionary()
+)  # by id(): nodes can be equal
+_node_subclasses: dict[type, type] = {}
+
+
+def forward_tokens(pool: Pool) -> None:
+    """Make sessions authenticate again whenever this pool does. Further calls have no effect."""
+    if not hasattr(pool, "re_auth_callback") or type(pool) in _node_subclasses.values():
+        return
+    if not hasattr(
+        pool, "__dict__"
+    ):  # a cluster node has __slots__, so only a subclass can override a method
+        pool.__class__ = _node_subclass(type(pool))
+    elif id(pool) not in _wrapped_pools:
+        _wrapped_pools[id(pool)] = pool
+        pool.re_auth_callback = functools.partial(
+            _forward, weakref.ref(pool), vars(pool).get("re_auth_callback")
+        )
+
+
+def _forward(
+    reference: weakref.ref[Pool], override: Callable[[Token], object] | None, token: Token
+) -> object:
+    """Notify sessions, then call the pool's method, or the `override` that the application had set on the pool."""
+    pool = (
+        reference()
+    )  # weak, because a cycle would keep a dropped pool's sockets open until the next collection
+    if pool is None:
+        return None
+    _notify_sessions(pool, token)
+    return override(token) if override else _call_method(type(pool), pool, token)
+
+
+def _node_subclass(base: type) -> type:
+    def re_auth_callback(node: Pool, token: Token) -> object:
+        _notify_sessions(node, token)
+        return _call_method(base, node, token)
+
+    if base not in _node_subclasses:
+        members = {"__slots__": (), "__module__": base.__module__, "re_auth_callback": re_auth_callback}
+        _node_subclasses.setdefault(base, type(base.__name__, (base,), members))
+    return _node_subclasses[base]
+
+
+def _call_method(owner: type, pool: Pool, token: Token) -> object:
+    return owner.re_auth_callback(pool, token)  # type: ignore[attr-defined]
+
+
+def _notify_sessions(pool: Pool, token: Token) -> None:
+    provider = pool.connection_kwargs.get("credential_provider")
+    for session in _sessions() if provider is not None else ():
+        session.route.log_in_again(session, provider, (token.try_get("oid"), token.get_value()))
