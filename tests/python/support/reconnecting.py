@@ -1,0 +1,87 @@
+"""A program that disconnects a lock's connection repeatedly and reports the resources of its process."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import json
+import logging
+import os
+import socket
+import ssl
+import sys
+import traceback
+from contextvars import Context
+from typing import Any
+
+import psutil
+
+from aioredlock_c import _core
+from aioredlock_c.routes import sentinel
+from aioredlock_c.session import dial, outage
+from support.client_kinds import Endpoints, Kind, resolved
+
+WARM_UP = 10  # reconnects that fill caches
+
+
+class CallDepth:
+    """Record the deepest stack on which a socket or a TLS session is created."""
+
+    def __init__(self) -> None:
+        self.deepest = 0
+        for owner, name in (socket.socket, "__init__"), (ssl.SSLContext, "wrap_bio"):
+            setattr(owner, name, self._recording(getattr(owner, name)))
+
+    def _recording(self, method: Any) -> Any:
+        def record(*arguments: Any, **options: Any) -> Any:
+            self.deepest = max(self.deepest, sum(1 for _ in traceback.walk_stack(sys._getframe())))
+            return method(*arguments, **options)
+
+        return record
+
+
+async def measure(kind: Kind, at: Endpoints, name: str, reconnects: int) -> None:
+    """Print the resources in use before and after the reconnects, as JSON."""
+    logging.disable(logging.WARNING)
+    dial.SPACING = outage.SPREAD = 0.0001  # reconnect without backoff
+    sentinel.HEARD = 0  # the log of recent commands would grow with the speed of the machine
+    # Most libraries would load the system's CAs for each connection.
+    os.environ["SSL_CERT_FILE"] = at.authority
+    depth, process = CallDepth(), psutil.Process()
+
+    async def usage_after(count: int) -> dict[str, int]:
+        for _ in range(count):
+            await disconnect()
+            assert await resolved(lock.acquire())
+            await resolved(lock.release())
+        gc.collect()
+        sys._clear_type_cache()  # it retains attribute names
+        return {
+            # Event loops discard cancelled timers, each with a context, in batches.
+            "objects": sum(type(each) not in (asyncio.TimerHandle, Context) for each in gc.get_objects()),
+            "blocks": sys.getallocatedblocks(),
+            "resident bytes": process.memory_info().rss,
+            "call depth": depth.deepest,
+            "threads": process.num_threads(),
+            "descriptors": process.num_fds(),
+            "reconnects": sum(session._counts()["reconnects"] for session in _core._sessions()),
+        }
+
+    async with kind.opened(at) as client:
+        lock = kind.lock(client, name)
+        print(json.dumps([await usage_after(WARM_UP), await usage_after(reconnects)]))
+
+
+async def disconnect() -> None:
+    """Abort the connection of each session. The client's own connections stay open."""
+
+    async def abort(session: Any) -> None:
+        if (link := session._link) is None:  # its client has been collected meanwhile
+            return
+        link.transport.abort()
+        while session._link is link:
+            await asyncio.sleep(0)
+
+    for session in _core._sessions():
+        if getattr(session, "_link", None) is not None and session.loop.is_running():
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(abort(session), session.loop))
