@@ -29,11 +29,11 @@ from support.waiting import aeventually
 
 from aioredlock_c import Lock
 
-# Enough to reveal one leaked object, stack frame, thread or descriptor per reconnect. The long run uses 2000.
+# Enough to reveal one leaked object, stack frame, thread or descriptor per reconnect. 2000 for all take minutes.
 RECONNECTS = int(os.environ.get("AIOREDLOCK_TEST_RECONNECTS", "50"))
 
 
-def each_kind(*topologies: str) -> Any:
+def each_kind(*topologies: str) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("kind", kinds(*topologies), ids=str)
 
 
@@ -111,15 +111,15 @@ def test_the_client_and_the_loop_are_unchanged(run: Run, at: Endpoints, kind: Ki
 @pytest.mark.exact
 @each_kind()
 def test_reconnects_leave_resources_flat(at: Endpoints, kind: Kind, key: str) -> None:
+    reconnects = 2000 if str(kind) == "redis-async-tcp" else RECONNECTS
     source = f"""
 import asyncio
 from support.reconnecting import Endpoints, Kind, measure
-asyncio.run(measure({kind!r}, {at!r}, {key!r}, {RECONNECTS}))
+asyncio.run(measure({kind!r}, {at!r}, {key!r}, {reconnects}))
 """
-    before, after = json.loads(run_clean(source, flags=(), timeout=60 + RECONNECTS / 4))
+    before, after = json.loads(run_clean(source, flags=(), timeout=60 + reconnects / 12))
     growth = {name: after[name] - before[name] for name in before}
-    print(kind, growth)
-    assert growth.pop("reconnects") >= RECONNECTS
+    assert growth.pop("reconnects") >= reconnects
     # The limits do not depend on the number of reconnects. They allow for threads and sockets that are just closing.
     limits = {
         "objects": 45,
@@ -136,7 +136,7 @@ asyncio.run(measure({kind!r}, {at!r}, {key!r}, {RECONNECTS}))
 def test_a_dropped_client_is_collected(run: Run, at: Endpoints, kind: Kind, key: str) -> None:
     async def main() -> None:
         # An asyncio cluster client has a connect hook only if it reads from replicas.
-        options: Any = {"read_from_replicas": True} if str(kind) == "valkey.asyncio-cluster" else {}
+        options: Any = {"read_from_replicas": True} if str(kind) == "valkey-async-cluster" else {}
         async with kind.opened(at, **options) as client:
             await kind.lock_once(client, key)
         reference = weakref.ref(getattr(client, "connection_pool", client))
@@ -216,7 +216,7 @@ def test_streamed_credentials_add_one_hook(run: Run, at: Endpoints, kind: Kind, 
             before = snapshot(client)
             await kind.lock_once(client, key)
             hooked = snapshot(client)
-            if str(kind) != "redis.asyncio-cluster":  # its nodes get a subclass
+            if str(kind) != "redis-async-cluster":  # its nodes get a subclass
                 (path,) = changed(before, hooked)
                 assert path.endswith(".re_auth_callback")
             await disconnect()

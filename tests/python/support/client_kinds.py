@@ -63,7 +63,8 @@ class Kind:
     topology: str
 
     def __str__(self) -> str:
-        return f"{self.module}-{self.topology}"
+        # conftest.py takes "asyncio" in a test ID for the event loop.
+        return f"{self.library}-{'sync' if self.is_sync else 'async'}-{self.topology}"
 
     @property
     def library(self) -> str:
