@@ -38,7 +38,7 @@ def test_counts_are_exact_and_both_locks_are_told(tmp_path: Path) -> None:
 
 
 def test_on_a_server_of_the_users_nothing_is_left(any_server: Server) -> None:
-    run = demo("--times", "1", "--url", any_server.url)
+    run = demo("--times", "1", "--url", any_server.url.replace("redis:", "valkey:"))
     assert run.returncode == 0, run.stderr
     assert "counted to 40 of 40" in run.stdout
     assert any_server.admin().keys("*demo*") == []

@@ -1,0 +1,180 @@
+"""Read keys and decide which of them are locks. docs/command-line.rst explains the rules."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import IntEnum
+
+from redis.exceptions import NoPermissionError
+
+from ..owner import channel_of, owner_in
+from ..redisson import PREFIX
+from ..semaphore import PERMIT
+from .database import Database
+from .node import expect, is_wrong_type
+from .output import lease_summary
+
+MAX_TOKEN_BYTES = 255  # one more byte is read, to detect longer values
+MISSING = -2  # PTTL's reply
+
+# Hex digits 7 to 12 of our tokens are a timestamp (src/python/system.c). All four are in seconds.
+STAMP_UNIT = 16
+STAMP_PERIOD = STAMP_UNIT << 24
+MAX_RECENT_AGE = 24 * 3600
+MAX_CLOCK_LEAD = 2 * 3600
+
+_UUID = re.compile(rb"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}(:.*)?", re.DOTALL)
+_OUR_FORMAT = re.compile(
+    rb"[0-9a-f]{8}-[0-9a-f]{4}-[48][0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}(:[^:]*:\d+(:\S+)?)?"
+)
+_REDIS_PY_FORMAT = re.compile(rb"[0-9a-f]{12}[14][0-9a-f]{3}[89ab][0-9a-f]{15}")
+_LOCK_NAME = re.compile(rf"\A{re.escape(PREFIX)}|{re.escape(PERMIT)}[0-9]+\Z")
+_NUMBER_OR_PROSE = re.compile(rb"\A-?\d*(\.\d+)?\Z|[\x00- ]")
+
+
+class Kind(IntEnum):
+    """How strong the evidence is that a key is a lock, in ascending order."""
+
+    DATA = 0
+    CUSTOM = 1  # could have been passed to acquire(token=...)
+    POSSIBLE = 2  # a UUID, which locks and applications both store
+    RECOGNIZED = 3  # enough to release it when the operator names it
+    CERTAIN = 4  # enough to print its value unasked
+
+
+@dataclass(slots=True)
+class Entry:
+    """A string key, and what is known about it as a lock."""
+
+    name: str
+    value: bytes
+    ttl_ms: int  # negative: no expiry
+    kind: Kind = Kind.DATA
+    waiting: int | None = 0  # processes in the queue; None: unreadable
+    channel: bytes | None = None  # "arl:TAG:HOST:PID", while the holder is connected
+    age: int | None = None  # seconds since the holder requested the lock
+
+    @property
+    def is_uuid(self) -> bool:
+        """Whether the value is a UUID of any version."""
+        return _UUID.fullmatch(self.value) is not None
+
+    @property
+    def serves_queue(self) -> bool:
+        """Whether the token is of version 8, whose holder grants the lock to the next waiter."""
+        return self.value[13:15] == b"-8" and self.is_uuid
+
+    @property
+    def owner(self) -> str:
+        """Host, process ID and label, as far as they are known; otherwise the token."""
+        if self.channel is not None and b":" not in self.value:
+            return self.channel.decode(errors="replace").split(":", 2)[2]
+        return owner_in(self.value) or ""
+
+    @property
+    def lease(self) -> str:
+        """The age, expiry and queue length in words."""
+        return lease_summary(self.age, self.ttl_ms, self.waiting)
+
+
+def _kind_of_foreign(entry: Entry) -> Kind:
+    if _REDIS_PY_FORMAT.fullmatch(entry.value):
+        return Kind.POSSIBLE
+    if len(entry.value) > MAX_TOKEN_BYTES or entry.value.startswith((b"{", b"[")):
+        return Kind.DATA
+    return Kind.DATA if entry.ttl_ms < 0 and _NUMBER_OR_PROSE.search(entry.value) else Kind.CUSTOM
+
+
+def _kind_of_ours(entry: Entry, age: int) -> Kind:
+    labelled, connected = b":" in entry.value, entry.channel is not None
+    named = _LOCK_NAME.search(entry.name) is not None
+    # One random UUID in 2,900 looks recent. A listing can meet millions, so this never reveals a bare UUID.
+    recent = -MAX_CLOCK_LEAD <= age <= MAX_RECENT_AGE
+    marks = sum((entry.serves_queue, named, labelled, connected, bool(entry.waiting)))
+    if marks >= 2 or (recent and (labelled or connected)):
+        return Kind.CERTAIN
+    if entry.ttl_ms < 0:  # locks always write this format with an expiry
+        return Kind.POSSIBLE if named else Kind.CUSTOM
+    return Kind.RECOGNIZED if entry.serves_queue or named or recent else Kind.POSSIBLE
+
+
+def _token_age(token: bytes, now: int) -> int:
+    """Return the age in seconds, which is negative if the holder's clock is ahead."""
+    elapsed = (now // STAMP_UNIT - int(token[6:8] + token[9:13], 16)) * STAMP_UNIT
+    return (elapsed + STAMP_PERIOD // 2) % STAMP_PERIOD - STAMP_PERIOD // 2
+
+
+async def _process_channels(database: Database) -> dict[bytes, bytes]:
+    """Return the channels of connected processes by their prefix, or none if they cannot be listed."""
+    reply = await database.seed.attempt("PUBSUB", "CHANNELS", "arl:??????:*")
+    channels = [expect(each, bytes) for each in reply] if isinstance(reply, list) else []
+    return {channel[: len(channel_of(0))]: channel for channel in channels}
+
+
+async def classify(database: Database, entries: Sequence[Entry]) -> None:
+    """Fill in each entry's kind and, where the server provides them, its holder, age and queue length."""
+    ours = []
+    for entry in entries:
+        if len(entry.value) <= MAX_TOKEN_BYTES and _OUR_FORMAT.fullmatch(entry.value):
+            ours.append(entry)
+        else:
+            entry.kind = _kind_of_foreign(entry)
+    if not ours:
+        return
+
+    queued = [entry for entry in ours if entry.serves_queue]
+    lengths = await database.for_each("LLEN", [database.queue_key(entry.name) for entry in queued])
+    for entry, length in zip(queued, lengths, strict=True):
+        if not is_wrong_type(length):  # while waiters poll, the queue key is a string
+            entry.waiting = length if isinstance(length, int) else None
+
+    channels = await _process_channels(database)
+    clock = await database.seed.attempt("TIME")
+    now = int(expect(clock[0], bytes) if isinstance(clock, list) else time.time())
+    for entry in ours:
+        age = _token_age(entry.value, now)
+        entry.channel = channels.get(channel_of(int(entry.value[:6], 16)).encode())
+        entry.kind = _kind_of_ours(entry, age)
+        if entry.channel is not None:  # otherwise the token may be from a release without timestamps
+            entry.age = max(age, 0)
+
+
+async def read_entries(
+    database: Database, names: Sequence[str], *, uuids_only: bool = False
+) -> tuple[list[Entry], dict[str, NoPermissionError]]:
+    """Read and classify keys.
+
+    Args:
+        database: Where the keys are.
+        names: The exact keys.
+        uuids_only: Skip other values, and never fetch a whole value: these are arbitrary keys from a scan.
+
+    Returns:
+        The keys that hold a string, and the errors of those that the user may not read.
+
+    Raises:
+        RedisError: Any other error, so that it is never mistaken for a free lock.
+    """
+    keys = [database.encode(name) for name in names]
+    replies = await database.for_each("GETRANGE", keys, 0, MAX_TOKEN_BYTES)
+    if not uuids_only and all(isinstance(reply, NoPermissionError) for reply in replies):
+        replies = await database.for_each("GET", keys)  # a user who may only take locks lacks GETRANGE
+    values, denied = {}, {}
+    for name, reply in zip(names, replies, strict=True):
+        if isinstance(reply, NoPermissionError):
+            denied[name] = reply
+        elif reply not in (b"", None) and not is_wrong_type(reply):
+            value = expect(reply, bytes)
+            if not uuids_only or _UUID.fullmatch(value):
+                values[name] = value
+    ttls = await database.for_each("PTTL", [database.encode(name) for name in values])
+    entries = [
+        Entry(name, value, expect(ttl, int))
+        for (name, value), ttl in zip(values.items(), ttls, strict=True)
+        if ttl != MISSING
+    ]
+    await classify(database, entries)
+    return entries, denied

@@ -1,0 +1,83 @@
+"""Run a command, and turn every failure into one line and an exit status."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import signal
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
+from functools import partial
+
+from redis.asyncio import Redis
+
+from . import demo
+from .output import EXIT_ERROR, EXIT_OK, note
+from .parser import parse
+from .release import release
+from .urls import UrlError, client_for, describe_error, normalized, shown
+from .who import who
+
+EXIT_DEMO_FAILED = 1
+
+
+async def ask(
+    url: str, question: Callable[[Redis], Awaitable[int]], *, error_status: int = EXIT_ERROR
+) -> int:
+    """Call `question` with a client for `url`, and return its exit status.
+
+    Raises:
+        SystemExit: With `error_status`, after the failure has been printed on stderr.
+    """
+    try:
+        client = client_for(url)
+    except UrlError as error:
+        note(f"--url: {error}")
+        raise SystemExit(error_status) from None
+    try:
+        async with client:
+            status = await question(client)
+        print(end="", flush=True)  # a write error must surface here, not at interpreter shutdown
+        return status
+    except BrokenPipeError:
+        raise
+    except Exception as error:  # a traceback could show a password, and its status 1 would mean "free"
+        note(f"{shown(url)}: {describe_error(error, client)}")
+        raise SystemExit(error_status) from None
+
+
+def _run_demo(given_url: str | None, times: int) -> int:
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda received, frame: sys.exit(128 + received))
+    with demo.own_server() if given_url is None else nullcontext(given_url) as url:
+        return asyncio.run(
+            ask(url, lambda client: demo.run(client, normalized(url), times), error_status=EXIT_DEMO_FAILED)
+        )
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run one command and return its exit status.
+
+    Args:
+        arguments: The command line without the program's name; by default that of the process.
+
+    Raises:
+        SystemExit: The arguments are invalid, or the command failed.
+    """
+    options = parse(arguments)
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")  # the terminal's encoding may lack a character
+    try:
+        if options.command == "demo":
+            return _run_demo(options.url, options.times)
+        if options.command == "who":
+            command = partial(who, match=options.match, as_json=options.json)
+        else:
+            command = partial(release, token=options.token, dry_run=options.dry_run)
+        return asyncio.run(ask(options.url, partial(command, key=options.key, exact=options.exact)))
+    except BrokenPipeError:  # as in `who | head`
+        sys.stdout = None
+        return EXIT_OK
+    except KeyboardInterrupt:
+        return 128 + signal.SIGINT

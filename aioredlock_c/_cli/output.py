@@ -1,0 +1,73 @@
+"""What the commands report: exit statuses, text that is safe for a terminal, and progress."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from datetime import timedelta
+
+from redis.exceptions import RedisError
+
+EXIT_OK, EXIT_FREE, EXIT_ERROR = 0, 1, 2
+
+
+class CommandError(RedisError):
+    """A failure whose message is written for the operator and contains no credentials."""
+
+
+def escape(text: str) -> str:
+    """Replace control characters, and anything else that is not printable, with Python's escapes."""
+    if text.isprintable():
+        return text
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+
+
+def shell_word(text: str) -> str:
+    """Quote text so that it can be pasted into bash or zsh."""
+    if text.isprintable():
+        return shlex.quote(text)
+    parts = (
+        chr(byte) if 32 <= byte < 127 and byte not in b"'\\!" else f"\\x{byte:02x}"
+        for byte in os.fsencode(text)
+    )
+    return f"$'{''.join(parts)}'"
+
+
+def note(line: str) -> None:
+    """Print one line on stderr."""
+    print(escape(line), file=sys.stderr)
+
+
+def lease_summary(age: int | None, ttl_ms: int, waiting: int | None) -> str:
+    """Describe a lease. `age` is in seconds; None means unknown."""
+    since = "" if age is None else f"asked for {timedelta(seconds=age)} ago; "
+    expiry = "for ever" if ttl_ms < 0 else f"for {ttl_ms / 1000:.1f} s, unless it is renewed"
+    if waiting is None:
+        return f"{since}{expiry}; the queue could not be read"
+    waiters = "1 process waits" if waiting == 1 else f"{waiting} processes wait"
+    return f"{since}{expiry}; {waiters} in the queue"
+
+
+class Progress:
+    """A status line on stderr, shown only if that is a terminal."""
+
+    def __init__(self) -> None:
+        self._enabled = sys.stderr.isatty()
+        self._line = ""
+
+    def update(self, scanned: int, total: int | None) -> None:
+        """Show how far a scan is. `scanned` is an estimate, and can exceed `total`."""
+        if total:
+            line = f"Scanning {total:,} keys: {min(100 * scanned // total, 99)}%"
+        else:
+            line = f"Scanning: about {scanned:,} keys"
+        if self._enabled and line != self._line:
+            self._line = line
+            print(f"\r{line}", end="", file=sys.stderr, flush=True)
+
+    def clear(self) -> None:
+        """Erase the line, so that other output can follow."""
+        if self._line:
+            print(f"\r{' ' * len(self._line)}\r", end="", file=sys.stderr, flush=True)
+            self._line = ""

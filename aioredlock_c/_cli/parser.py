@@ -1,0 +1,102 @@
+"""The command line's arguments, with usage errors that never echo a value."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from typing import NoReturn
+
+from .output import escape
+from .urls import SCHEMES
+
+LOCAL = "redis://localhost"
+
+# The places where a usage error quotes the command line, and what to keep of each message.
+_ECHOES = {
+    r"invalid choice: .*( \(choose from )": r"invalid choice\1",
+    r"(ignored explicit argument|ambiguous option|is wanted).*": r"\1",
+    r"(invalid \w+ value).*": r"\1",
+}
+
+
+class _Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        # Any misplaced argument can be a URL, or a piece of a password that the shell has split.
+        for pattern, replacement in _ECHOES.items():
+            message = re.sub(pattern, replacement, message, flags=re.DOTALL)
+        super().error(escape(message))
+
+
+def positive(text: str) -> int:
+    """Parse a positive integer. Raise ArgumentTypeError for anything else."""
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"a whole number above 0 is wanted, not {text!r}")
+    return int(text)
+
+
+def _build_parser() -> _Parser:
+    parser = _Parser(prog="python -m aioredlock_c", description="Inspect, force-release and try out locks.")
+    commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
+
+    demo = commands.add_parser(
+        "demo",
+        help="two processes with 20 tasks each count together under one lock",
+        description="Two processes with 20 tasks each increment a counter under one lock, then do the same "
+        "with redis-py's Lock. Without --url, a temporary server is started.",
+    )
+    demo.add_argument("--url", help="your server, such as redis://localhost/0; the demo removes its keys")
+    demo.add_argument("--times", type=positive, default=10, metavar="N", help="increments per task (10)")
+
+    who = commands.add_parser(
+        "who",
+        help="show who holds a lock, or list all locks",
+        description="Show a lock's holder, remaining lease and queue length, or list all locks.",
+        epilog="Exit status: 0 held, 1 free, 2 error.",
+    )
+    selection = who.add_mutually_exclusive_group()
+    selection.add_argument(
+        "key", nargs="?", help="the name of a lock or semaphore; omit it to list all locks"
+    )
+    selection.add_argument("--match", metavar="PATTERN", help="list only keys that match this glob pattern")
+    who.add_argument("--exact", action="store_true", help="read only this key: no prefix, no permits")
+    who.add_argument("--json", action="store_true", help="print a JSON array")
+
+    release = commands.add_parser(
+        "release",
+        help="take a lock from a holder that is dead or hangs",
+        description="Take a lock from its holder and grant it to the next waiter. If the holder is still "
+        "running, both can be in the critical section. If the name is ambiguous, nothing is deleted.",
+        epilog="Exit status: 0 released, 1 already free, 2 error or ambiguous name.",
+    )
+    release.add_argument("key", help="the name of a lock, or of a semaphore to release all its permits")
+    release.add_argument("--force", action="store_true", help="required, except with --dry-run")
+    release.add_argument("--dry-run", action="store_true", help="only show what would be released")
+    release.add_argument(
+        "--exact", action="store_true", help="release only this key, and trust that a UUID in it is a lock"
+    )
+    release.add_argument("--token", help="release only this key, and only if it has this value")
+
+    for command in (who, release):
+        command.add_argument("--url", help=f"the server, or any node of a cluster ({LOCAL})")
+    return parser
+
+
+def parse(arguments: list[str] | None) -> argparse.Namespace:
+    """Parse the command line. Exit with status 2 if it is invalid."""
+    parser = _build_parser()
+    options, unknown = parser.parse_known_args(arguments)
+    if unknown:
+        name = unknown[0].partition("=")[0]
+        first = name if re.fullmatch(r"--[a-z-]+|-[a-z]", name) else "***"
+        parser.error(f"unrecognized arguments: {first}{' ***' * len(unknown[1:])}")
+    if options.command == "demo":
+        return options
+    if options.command == "release" and not (options.force or options.dry_run):
+        parser.error("the following arguments are required: --force (or --dry-run)")
+    if options.exact and options.key is None:
+        parser.error("--exact requires a key")
+    if options.url is None:
+        if (options.key or "").lower().startswith(tuple(f"{scheme}://" for scheme in SCHEMES)):
+            parser.error("the key looks like the URL of a server; pass the server with --url")
+        options.url = LOCAL
+    return options

@@ -1,0 +1,87 @@
+"""Take one lock from its holder, and notify the holder."""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import NamedTuple
+
+from redis.exceptions import RedisError
+
+from .. import _core
+from .database import Database
+from .entries import Entry
+from .node import expect, redirect_in
+from .output import CommandError
+
+
+class Outcome(Enum):
+    """The result of a compare-and-delete. The values are the replies of the RELEASE script."""
+
+    RELEASED = 1
+    CHANGED = 0
+    MISSING = -1
+
+
+class Notification(NamedTuple):
+    """The result of notifying a holder. With neither field set, a broadcast may have reached it."""
+
+    delivered: bool = False
+    failure: str | None = None
+
+
+def _publish_verb(database: Database) -> str:
+    return "SPUBLISH" if database.is_cluster else "PUBLISH"
+
+
+async def _can_grant(database: Database, entry: Entry) -> bool:
+    """Check that the queue's script may publish: otherwise it would fail after it has changed the key."""
+    if not entry.waiting:
+        return False
+    node = database.node_of(database.encode(entry.name))
+    reply = await node.attempt(_publish_verb(database), "arl:0", "")  # no process has this channel
+    return isinstance(reply, int) or redirect_in(reply) is not None
+
+
+async def revoke(database: Database, entry: Entry) -> Outcome:
+    """Atomically remove a lock if it still has the entry's value, granting it to the next waiter if possible.
+
+    Raises:
+        RedisError: The server refused, or the outcome is unknown; the message says which.
+    """
+    key, scripts = database.encode(entry.name), _core._scripts()
+    grant = await _can_grant(database, entry)
+    try:
+        if grant:
+            keys = key, database.queue_key(entry.name)
+            sharded = ["1"] if database.is_cluster else []
+            reply = await database.run_script(
+                scripts["QUEUE"][0], keys, "LEAVE", entry.value, "0", "0", *sharded
+            )
+            if reply in (1, -1):
+                return Outcome.RELEASED
+        # With its single key, this also works while a migration has separated the lock from its queue.
+        reply = await database.run_script(scripts["RELEASE"][0], [key], entry.value)
+    except RedisError as error:
+        raise CommandError(
+            f"it is unknown whether '{entry.name}' was released ({database.describe(error)}); check with `who`"
+        ) from None
+    if isinstance(reply, RedisError):
+        raise CommandError(f"'{entry.name}' was not released ({database.describe(reply)})")
+    return Outcome(expect(reply, int))
+
+
+async def notify(database: Database, entry: Entry) -> Notification:
+    """Make the former holder and the waiters check the key now. Failures are returned, not raised."""
+    key = database.encode(entry.name)
+    subcommand = "SHARDCHANNELS" if database.is_cluster else "CHANNELS"
+    try:
+        channels = expect(await database.node_of(key).attempt("PUBSUB", subcommand, "arl:*"), list)
+        replies = await database.for_each(_publish_verb(database), channels, b"- " + key)
+        reached = {channel for channel, reply in zip(channels, replies, strict=True) if expect(reply, int)}
+    except RedisError as error:
+        return Notification(failure=f"Pub/Sub is not available ({database.describe(error)})")
+    if entry.channel in reached:
+        return Notification(delivered=True)
+    if database.is_cluster and entry.serves_queue and reached:  # sharded channels do not identify a process
+        return Notification()
+    return Notification(failure="it is disconnected, or does not listen for notifications")

@@ -1,0 +1,130 @@
+"""Search the whole keyspace for locks."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from typing import NamedTuple
+
+from redis.exceptions import RedisError
+
+from ..redisson import PREFIX
+from ..semaphore import PERMIT
+from .database import Database
+from .entries import MAX_TOKEN_BYTES, MISSING, Entry, Kind, classify, read_entries
+from .node import Node, expect
+from .output import CommandError
+
+PAGE = 1000  # keys per SCAN; the script occupies the server for a few milliseconds
+
+# Filters one page on the server, so that unrelated names and values are never transferred. It only reads.
+#     ARGV: cursor, pattern, count, last byte to read, Redisson's prefix, the permits' infix.
+#     Returns the cursor; key, value and TTL of each likely UUID; the keys that it failed to read.
+_FILTER = """\
+local page = redis.call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', ARGV[3], 'TYPE', 'string')
+local uuid = '^%x%x%x%x%x%x%x%x%-?%x%x%x%x%-?[148]%x%x%x%-?[89ab]'
+local found, unread = {}, {}
+for _, key in ipairs(page[2]) do
+  local value = redis.pcall('GETRANGE', key, '0', ARGV[4])
+  if type(value) ~= 'string' then
+    unread[#unread + 1] = key
+  elseif (#value == 32 or #value == 36 or value:sub(37, 37) == ':') and value:find(uuid) then
+    local ttl = redis.call('PTTL', key)
+    local record = ttl == -1 and #value == 36 and value:sub(15, 15) ~= '8'
+    if not record or key:find(ARGV[5], 1, true) or key:find(ARGV[6], 1, true) then
+      found[#found + 1] = {key, value, ttl}
+    end
+  end
+end
+return {page[1], found, unread}
+"""
+
+
+class _Page(NamedTuple):
+    entries: list[Entry]
+    unread: list[bytes]
+
+
+async def count_keys(nodes: list[Node]) -> int | None:
+    """Return the total number of keys, or None if a node does not report it."""
+    total = 0
+    for node in nodes:
+        size = await node.attempt("DBSIZE")
+        if not isinstance(size, int):
+            return None
+        total += size
+    return total
+
+
+async def scan_keys(
+    database: Database, node: Node, pattern: bytes, cursor: bytes = b"0"
+) -> AsyncIterator[list[bytes]]:
+    """Yield pages of a node's string keys that match a glob pattern. Raise CommandError if SCAN fails."""
+    while True:
+        reply = await node.attempt("SCAN", cursor, "MATCH", pattern, "COUNT", PAGE, "TYPE", "string")
+        if isinstance(reply, RedisError):
+            raise CommandError(
+                f"cannot list keys ({database.describe(reply)}); "
+                "behind a proxy or without permission to SCAN, use: who NAME"
+            )
+        cursor, keys = expect(reply, list)
+        yield keys
+        if cursor == b"0":
+            return
+
+
+async def _pages(database: Database, node: Node, pattern: bytes) -> AsyncIterator[_Page]:
+    """Filter on the server for as long as it runs the script; leave the remaining keys to the caller."""
+    cursor = b"0"
+    arguments = pattern, PAGE, MAX_TOKEN_BYTES, PREFIX, PERMIT
+    while isinstance(reply := await node.attempt("EVAL", _FILTER, 0, cursor, *arguments), list):
+        cursor, found, unread = expect(reply, list)
+        yield _Page(
+            [Entry(database.decode(key), value, ttl) for key, value, ttl in found if ttl != MISSING], unread
+        )
+        if cursor == b"0":
+            return
+    async for keys in scan_keys(database, node, pattern, cursor):
+        yield _Page([], keys)
+
+
+async def scan_locks(
+    database: Database, pattern: str = "*", on_progress: Callable[[int, int | None], None] | None = None
+) -> AsyncIterator[list[Entry]]:
+    """Yield batches of keys that may be locks, each key once.
+
+    Args:
+        database: Where to search.
+        pattern: A glob pattern for the keys.
+        on_progress: Receives the approximate number of keys scanned, and the total if it is known.
+
+    Raises:
+        RedisError: The listing is incomplete. Missing permissions are reported after all readable keys.
+    """
+    nodes = await database.primaries()
+    total = await count_keys(nodes)
+    seen: set[str] = set()
+    scanned, denied_count, reason = 0, 0, ""
+    for node in nodes:
+        async for page in _pages(database, node, database.encode(pattern)):
+            await classify(database, page.entries)
+            names = [database.decode(key) for key in page.unread]
+            entries, denied = await read_entries(database, names, uuids_only=True)
+            if denied:
+                denied_count += len(denied)
+                reason = database.describe(next(iter(denied.values())))
+            locks = {
+                entry.name: entry
+                for entry in page.entries + entries
+                if entry.kind >= Kind.POSSIBLE and entry.name not in seen
+            }
+            if locks:
+                seen.update(locks)
+                yield list(locks.values())
+            scanned += PAGE
+            if on_progress is not None:
+                on_progress(scanned, total)
+    if denied_count:
+        raise CommandError(
+            f"the list is incomplete: {denied_count:,} of the keys could not be read ({reason}); "
+            "use --match to select keys that this user may read"
+        )

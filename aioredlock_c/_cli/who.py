@@ -1,0 +1,96 @@
+"""The `who` command: show the holder of one lock, or list all locks."""
+
+from __future__ import annotations
+
+import json
+
+from redis.asyncio import Redis
+
+from .database import Database
+from .entries import Entry, Kind
+from .lookup import look_up
+from .output import EXIT_FREE, EXIT_OK, Progress, escape, note
+from .scan import scan_locks
+
+
+def _as_json(entry: Entry, *, named: bool) -> str:
+    return json.dumps(
+        {
+            "key": entry.name,
+            "kind": "lock" if entry.kind >= Kind.RECOGNIZED else "possible",
+            "owner": entry.owner if named or entry.kind is Kind.CERTAIN else None,
+            "ttl_ms": entry.ttl_ms if entry.ttl_ms >= 0 else None,
+            "age_seconds": entry.age,
+            "waiting": entry.waiting,
+        }
+    )
+
+
+def _as_line(entry: Entry) -> str:
+    if entry.kind is Kind.CERTAIN:
+        owner = entry.owner
+    elif entry.kind is Kind.RECOGNIZED:
+        owner = "(unknown holder)"
+    else:
+        owner = "(possible lock, value hidden)"
+    return escape(f"{entry.name}  {owner}  {entry.lease}")
+
+
+async def _show(database: Database, name: str, exact: bool, as_json: bool) -> int:
+    found = await look_up(database, name, exact)
+    held = found.held
+    if as_json:
+        print("[" + ",\n ".join(_as_json(entry, named=True) for entry in held) + "]")
+    elif held:
+        for entry in held:
+            print(escape(entry.owner), flush=True)
+            note(f"{entry.name}: {entry.lease}")  # on stderr, so that $(...) captures only the holder
+            if entry.kind is Kind.CUSTOM:
+                note(f"{entry.name}: the value is either a custom token or application data")
+    else:
+        print("nobody")
+    for key in sorted({entry.name for entry in found.entries} - {entry.name for entry in held}):
+        note(f"{key}: this key exists, but is not recognized as a lock")
+    return EXIT_OK if held else EXIT_FREE
+
+
+async def _list(database: Database, pattern: str, as_json: bool) -> int:
+    progress, status = Progress(), EXIT_FREE
+    objects: list[str] = []
+    try:
+        async for entries in scan_locks(database, pattern, progress.update):
+            status = EXIT_OK
+            if as_json:
+                objects += (_as_json(entry, named=False) for entry in entries)
+            else:
+                progress.clear()
+                print("\n".join(map(_as_line, entries)), flush=True)
+    finally:
+        progress.clear()
+    if as_json:  # only when complete: `who --json | jq` does not see the exit status
+        print("[" + ",\n ".join(objects) + "]")
+    return status
+
+
+async def who(
+    client: Redis, key: str | None, *, exact: bool = False, match: str | None = None, as_json: bool = False
+) -> int:
+    """Print the holders of one lock or semaphore, or list all locks.
+
+    Args:
+        client: A client of the server, or of any cluster node.
+        key: The name that the application uses; None lists all locks.
+        exact: `key` is the full key on the server.
+        match: A glob pattern that restricts the listing.
+        as_json: Print one JSON array instead of text.
+
+    Returns:
+        The exit status: 0 if anything is held, otherwise 1.
+
+    Raises:
+        RedisError: The server could not be read.
+    """
+    async with Database(client) as database:
+        if key is None:
+            return await _list(database, "*" if match is None else match, as_json)
+        return await _show(database, key, exact, as_json)
