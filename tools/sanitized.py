@@ -21,7 +21,10 @@ import re
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+import run_tests
 
 ROOT = Path(__file__).resolve().parent.parent
 OURS = "/aioredlock_c/_core."  # the file of the extension, which stands in each frame of ours
@@ -86,31 +89,20 @@ def check_canary(env: dict[str, str], reports: Path) -> None:
         path.unlink()
 
 
-def run_pytest(command: list[str], env: dict[str, str], log: Path) -> subprocess.Popen[bytes]:
-    with log.open("wb") as out:
-        return subprocess.Popen(command, env=env, stdout=out, stderr=out)
+def run_shares(env: dict[str, str], reports: Path, jobs: int, arguments: list[str]) -> run_tests.Results:
+    """Run one pytest for each share of the tests, all at the same time. Reruns wait until all have ended."""
+    arguments = ["-p", "support.sharing", "-p", "no:cacheprovider", *arguments]
 
+    def run_share(number: int) -> run_tests.Run:
+        path = reports / f"pytest-{number}.log"
+        with path.open("w") as log:
+            run = run_tests.run_pytest([*arguments, f"--share={number}/{jobs}"], env, log)
+        print(path.read_text(errors="replace"), flush=True)
+        return run
 
-def run_tests(env: dict[str, str], reports: Path, jobs: int, arguments: list[str]) -> bool:
-    """One pytest for each share, at the same time; what fails, again and alone: a sanitizer makes deadlines
-    of a tenth of a second tight, and without one they are kept. Shows what was said; did all pass?"""
-    command = [sys.executable, "-m", "pytest", "-p", "support.sharing", *arguments]
-    running = []
-    for number in range(jobs):
-        log = reports / f"pytest-{number}.log"
-        mine = [*command, "-o", f"cache_dir={reports / f'cache-{number}'}"]
-        running.append((mine, run_pytest([*mine, f"--share={number}/{jobs}"], env, log), log))
-    codes = [process.wait() for _, process, _ in running]
-    passed = True
-    for code, (mine, _, log) in zip(codes, running, strict=True):
-        print("\n".join(log.read_text().splitlines()[-1 if code == 0 else 0 :]))
-        if code == 0:
-            continue
-        again = log.with_suffix(".again.log")
-        code = run_pytest([*mine, "--last-failed", "--last-failed-no-failures=none"], env, again).wait()
-        print("again, alone:", again.read_text())
-        passed = passed and code == 0
-    return passed
+    with ThreadPoolExecutor(jobs) as pool:
+        runs = list(pool.map(run_share, range(jobs)))
+    return [result for run in runs for result in run_tests.finish(run, arguments, env)]
 
 
 def main() -> None:
@@ -126,12 +118,14 @@ def main() -> None:
     os.chdir(ROOT)
     env = environment(library, reports, options.deep)
     check_canary(env, reports)
-    passed = run_tests(env, reports, options.jobs, arguments)
+    results = run_shares(env, reports, options.jobs, arguments)
     found = blocks(reports)
     ours = [report for report in found if counts(report)]
     print("\n".join(ours))
     print(f"{len(ours)} reports; {len(found) - len(ours)} leaks of the interpreter's own")
-    sys.exit(0 if passed and not ours else 1)
+    if ours:
+        results.append(("failed", f"the sanitizers reported errors, see {reports}"))
+    sys.exit(0 if run_tests.report(results) else 1)
 
 
 if __name__ == "__main__":

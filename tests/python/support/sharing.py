@@ -31,7 +31,8 @@ def living() -> Counter[str]:
 
 def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
     if exitstatus != pytest.ExitCode.OK:
-        return  # what failed is kept, with all that its frames hold
+        print("\nLeaked objects were not counted: the traceback of a failed test keeps its objects alive.")
+        return
     left = living()
     if left:
         print(f"\nleft when all tests were done: {dict(left)}")

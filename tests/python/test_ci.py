@@ -1,0 +1,152 @@
+"""The test runner and the CI scripts report real results."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+import pytest
+from support.programs import environment
+
+ROOT = Path(__file__).resolve().parents[2]
+RUNNER = f"'{sys.executable}' '{ROOT}/tools/run_tests.py' -p support.results -p xdist.plugin"
+
+HEAD = """
+import os, pathlib, subprocess, sys, warnings
+import pytest
+from support.exclusion import assert_exclusive
+wall_clock, mutual_exclusion = pytest.mark.wall_clock, pytest.mark.mutual_exclusion
+
+@pytest.fixture
+def again(request):
+    with open("attempts", "a") as file:
+        print(request.node.name, file=file)
+    return pathlib.Path("attempts").read_text().split().count(request.node.name) > 1
+
+@wall_clock
+def test_late(again): assert again
+def test_good(again): pass
+def test_skipped(): pytest.skip()
+"""
+
+FAILING = """
+@pytest.fixture
+def violation_in_teardown(again):
+    yield
+    assert_exclusive(again)
+
+def test_unmarked(again): assert again
+@wall_clock
+def test_broken(again): assert False
+@wall_clock
+def test_then_skipped(again): pytest.skip() if again else pytest.fail()
+@mutual_exclusion
+def test_exclusion(again): assert again
+@mutual_exclusion
+@wall_clock
+def test_both_markers(): pass
+@wall_clock
+def test_violation(again): assert_exclusive(again)
+@wall_clock
+def test_teardown(again, violation_in_teardown): assert again
+@wall_clock
+def test_ignored_child(again):
+    subprocess.run([sys.executable, "-c", f"from support.exclusion import *; assert_exclusive({again})"])
+@wall_clock
+def test_crash(again): again or os._exit(1)
+"""
+
+
+def run_ci(folder, script, tests=""):
+    """Return the exit status and the lines of the summary."""
+    (folder / "test_it.py").write_text(HEAD + tests)
+    command = ["bash", "-c", f"source '{ROOT}/.ci/stages.sh'\n{script}"]
+    env = environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD="1", PYTEST_ADDOPTS="")
+    done = subprocess.run(command, cwd=folder, env=env, stdout=subprocess.PIPE, text=True, timeout=120)
+    print(done.stdout)
+    return done.returncode, done.stdout.partition("=== summary")[2].splitlines()[1:]
+
+
+def test_the_summary_names_reruns_and_adds_up_the_stages(tmp_path):
+    status, summary = run_ci(tmp_path, f"stage one {RUNNER}; skip_stage two why; stage three {RUNNER}")
+    assert status == 0
+    assert summary == [
+        "RERUN: test_it.py::test_late (one)",
+        "SKIPPED STAGE: two: why",
+        "4 passed, 0 failed, 2 skipped",
+    ]
+
+
+def test_only_timing_failures_are_rerun_and_only_once(tmp_path):
+    status, summary = run_ci(tmp_path, f"stage one {RUNNER} -n 1 --dist worksteal", FAILING)
+    assert (status, summary[-1]) == (1, "2 passed, 9 failed, 1 skipped")
+    attempts = Counter((tmp_path / "attempts").read_text().split())
+    repeated = {test: count for test, count in attempts.items() if count > 1}
+    assert repeated == {"test_late": 2, "test_broken": 2, "test_then_skipped": 2}
+    assert "FAILED: test_it.py::test_unmarked (one)" in summary
+
+
+@pytest.mark.parametrize(
+    ("options", "tests"),
+    [
+        pytest.param("-x", "", id="stopped early"),
+        pytest.param("-k nothing", "", id="no tests"),
+        pytest.param("", "import missing", id="collection error"),
+        pytest.param("", "def test_exit(): os._exit(1)", id="crash"),
+        pytest.param("-k exit", "def test_exit(): os._exit(0)", id="silent exit"),
+        pytest.param("--fail-on-warnings", "def test_warns(): warnings.warn('x')", id="warning"),
+    ],
+)
+def test_a_rerun_hides_no_other_failure(tmp_path, options, tests):
+    status, summary = run_ci(tmp_path, f"stage one {RUNNER} {options}", tests)
+    assert status == 1 and " 0 failed" not in summary[-1]
+    assert summary[-2].startswith("FAILED STAGE: one")
+
+
+@pytest.mark.parametrize(
+    "script", ["stage one false", "steps() { false; true; }; stage one steps", "false", "stage one kill $$"]
+)
+def test_a_failure_outside_pytest_counts(tmp_path, script):
+    status, summary = run_ci(tmp_path, f"record passed before; {script}; record passed after")
+    assert (status, summary[-1]) == (1, "1 passed, 1 failed, 0 skipped")
+
+
+def test_a_run_without_tests_fails(tmp_path):
+    assert run_ci(tmp_path, "stage one true") == (
+        1,
+        ["FAILED: no test passed", "0 passed, 1 failed, 0 skipped"],
+    )
+
+
+def test_a_failure_leaves_nothing_on_the_servers_of_later_tests(tmp_path):
+    shutil.copy(ROOT / "tests/python/conftest.py", tmp_path)
+    tests = (
+        "def test_first_user(any_server): assert not any_server.admin().set('left', 1)\n"
+        "def test_second_user(any_server): assert not any_server.admin().exists('left')\n"
+    )
+    _, summary = run_ci(tmp_path, f"stage one {RUNNER} -k _user", tests)
+    assert summary[-1] == "1 passed, 1 failed, 0 skipped"
+
+
+@pytest.mark.parametrize(
+    ("wanted", "found"), [("3.14", "versions/3.14.1/bin/python"), ("3.14t", "python3.14")]
+)
+def test_a_free_threaded_python_has_a_version_of_its_own(tmp_path, wanted, found):
+    pythons = {"python3.14": 1, "versions/3.14.0t/bin/python": 1, "versions/3.14.1/bin/python": 0}
+    for name, free in pythons.items():
+        path = tmp_path / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(
+            f"#!{os.path.realpath(sys.executable)}\nimport sys, sysconfig\n"
+            f"sysconfig.get_config_vars()['Py_GIL_DISABLED'], sys.version_info = {free}, (3, 14)\n"
+            "exec(sys.argv[2] if sys.argv[1] == '-c' else open(sys.argv[1]).read())\n"
+        )
+        path.chmod(0o755)
+    (tmp_path / "dirname").symlink_to(shutil.which("dirname"))
+    env = {**os.environ, "PATH": str(tmp_path), "PYENV_ROOT": str(tmp_path)}
+    output = subprocess.check_output(["/bin/sh", ROOT / "tools/pythons.sh", wanted], env=env, text=True)
+    assert output.replace(f"{tmp_path}/", "") == f"{wanted} {found}\n"
