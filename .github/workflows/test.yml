@@ -14,6 +14,8 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v7
+        with:
+          fetch-depth: 0 # tests build earlier releases from the history
       - uses: actions/setup-python@v7
         with:
           python-version: | # the last one runs the whole suite

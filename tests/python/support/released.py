@@ -1,13 +1,57 @@
-"""A process of the release before this one (commit 0649f82) as the server sees it: its script, and what it sends."""
+"""Earlier releases: builds from the git history, and a model of 0649f82 that needs no history."""
 
 from __future__ import annotations
 
+import os
 import secrets
+import shlex
+import shutil
+import subprocess
+import sysconfig
 import uuid
+from pathlib import Path
 from types import TracebackType
 
+import pytest
 import redis.asyncio
 
+ROOT = Path(__file__).resolve().parents[3]
+# Each one changed what is stored on the server. The newest is last.
+RELEASES = (
+    "76dfc63",  # a UUID, polled
+    "0649f82",  # the queue
+    "64fe28e",  # the waiters' heartbeat
+    "e96af71",  # tokens with process and time
+    "6e18bed",  # permit and fence keys
+)
+
+
+def selected_releases() -> tuple[str, ...]:
+    """Return the newest release, or all with AIOREDLOCK_TEST_RELEASES=all: each takes seconds to compile."""
+    return RELEASES if os.environ.get("AIOREDLOCK_TEST_RELEASES") == "all" else RELEASES[-1:]
+
+
+def build_release(commit: str, folder: Path) -> None:
+    """Make the package of `commit` importable from `folder`. Skip the test if the history is missing."""
+    git = ["git", f"--git-dir={ROOT / '.git'}"]
+    if (
+        not shutil.which("git")
+        or subprocess.run([*git, "cat-file", "-e", commit], capture_output=True).returncode
+    ):
+        pytest.skip(f"the comparison with release {commit} was skipped: it needs the git history")
+    archive = subprocess.check_output([*git, "archive", commit, "aioredlock_c", "src"])
+    subprocess.run(["tar", "-xf", "-"], input=archive, cwd=folder, check=True)
+    # Not with its setup.py, which may download hiredis.
+    hiredis = [
+        ROOT / f"vendor/hiredis/{name}.c" for name in ("alloc", "async", "hiredis", "net", "read", "sds")
+    ]
+    compiler = [*shlex.split(sysconfig.get_config_var("LDSHARED")), "-O0", "-w", "-fPIC", "-pthread"]
+    includes = [f"-I{path}" for path in ("src", ROOT / "vendor", sysconfig.get_path("include"))]
+    sources = [*folder.glob("src/*/*.c"), *hiredis]
+    subprocess.run([*compiler, *includes, *sources, "-o", "aioredlock_c/_core.so"], cwd=folder, check=True)
+
+
+# The queue script of 0649f82.
 SCRIPT = """\
 local K, Q, verb, me, ttl = KEYS[1], KEYS[2], ARGV[1], ARGV[2], ARGV[4]
 local PUBLISH, NUMSUB, most = 'PUBLISH', 'NUMSUB', 1e9
@@ -60,7 +104,7 @@ return verb == 'LEAVE' and 0 or 1
 
 
 class ReleasedLock:
-    """It queues, gives no signs of life, and has an odd connection-id."""
+    """A lock of 0649f82 as the server sees it: it queues, has no heartbeat, and has an odd connection ID."""
 
     def __init__(self, client: redis.asyncio.Redis, key: str) -> None:
         self._client, self._name = client, f"redisson:{key}"

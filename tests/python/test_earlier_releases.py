@@ -1,0 +1,126 @@
+"""Processes of earlier releases, built from the git history, share keys with ours."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+
+import pytest
+from support.released import RELEASES, build_release, selected_releases
+from support.waiting import aeventually
+
+from aioredlock_c import Lock, Redisson, Semaphore, stats
+
+# Evaluates each line of its input, awaits the result, and prints it.
+PEER = """
+import asyncio, sys
+sys.path.insert(0, sys.argv[1])
+from redis.asyncio import Redis
+from aioredlock_c import *
+from aioredlock_c import _core
+assert _core.__file__.startswith(sys.argv[1])
+client, key = Redis(host="127.0.0.1", port=int(sys.argv[2])), sys.argv[3]
+
+async def count(times):
+    for _ in range(times):
+        async with Redisson(client, key, retry_count=None):
+            await client.set(f"{key}-count", int(await client.get(f"{key}-count") or 0) + 1)
+
+async def main():
+    global last
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        last = await eval(line, globals())
+        print(last, flush=True)
+
+asyncio.run(main())
+"""
+
+
+async def check_turns(peer, client, ours, theirs, queues):
+    """Pass the lock in both directions; where both sides queue, by a grant of the server."""
+    assert await peer(f"(lock := {theirs}).acquire()") == "True"
+    assert not await ours.acquire(blocking=False)
+    granted = stats(client)["granted"]
+    waiting = asyncio.create_task(ours.acquire())
+    await aeventually(lambda: stats(client)["queued_now" if queues else "waiting_now"])
+    await peer("lock.release()")
+    assert await waiting
+    assert stats(client)["granted"] == granted + queues
+
+    assert await peer("lock.acquire(blocking=False)") == "False"
+    waiting = asyncio.create_task(peer("lock.acquire()"))
+    while queues and not await client.llen(f"{ours.name}:arl-queue"):
+        assert not waiting.done()
+    await ours.release()
+    assert await waiting == "True"
+    await peer("lock.release()")
+
+
+async def check_count(peer, client, key):
+    async def count():
+        for _ in range(20):
+            async with Redisson(client, key, retry_count=None):
+                await client.set(f"{key}-count", int(await client.get(f"{key}-count") or 0) + 1)
+
+    await asyncio.gather(peer("asyncio.gather(count(20), count(20))"), count(), count())
+    assert await client.getdel(f"{key}-count") == b"80"
+
+
+async def check_fencing_tokens(peer, client, key):
+    await peer("(lock := Lock(client, key)).acquire()")
+    ahead = int(await peer("lock.fence()")) + 10**9  # of the clock: only the shared key orders the tokens
+    await client.set(f"{key}:arl-fence", ahead)
+    assert int(await peer("lock.fence()")) == ahead + 1
+    await peer("lock.release()")
+    async with Lock(client, key) as lock:
+        assert await lock.fence() == ahead + 2
+    await peer("lock.acquire()")
+    assert int(await peer("lock.fence()")) == ahead + 3
+    await peer("lock.release()")
+
+
+async def check_permits(peer, client, key):
+    async with Semaphore(client, key, 2):
+        await peer("Semaphore(client, key, 2).acquire()")
+        assert await peer("(permit := last).owned()") == "True"
+        assert await peer("Semaphore(client, key, 2).acquire(0)") == "None"
+        assert await Semaphore(client, key, 2).acquire(0) is None
+        await peer("permit.release()")
+
+
+@pytest.mark.mutual_exclusion
+@pytest.mark.parametrize("commit", selected_releases())
+def test_an_earlier_release_shares_keys_with_ours(run, any_server, key, tmp_path, commit):
+    """One test for all checks, so that only one worker compiles the release."""
+    build_release(commit, tmp_path)
+    includes = RELEASES[: RELEASES.index(commit) + 1]
+
+    async def main(client):
+        command, pipe = (
+            (sys.executable, "-c", PEER, str(tmp_path), str(any_server.port), key),
+            subprocess.PIPE,
+        )
+        with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
+
+            async def peer(expression):
+                print(expression, file=process.stdin, flush=True)
+                reply = await asyncio.to_thread(process.stdout.readline)
+                assert reply, f"the process of {commit} failed at {expression}"
+                return reply.strip()
+
+            try:
+                queues = "0649f82" in includes
+                ours = Redisson(client, key, retry_count=None)
+                await check_turns(peer, client, ours, "Redisson(client, key, retry_count=None)", queues)
+                await check_count(peer, client, key)
+                if queues:
+                    await check_turns(peer, client, Lock(client, key), "Lock(client, key)", queues)
+                if "6e18bed" in includes:
+                    await check_fencing_tokens(peer, client, key)
+                    await check_permits(peer, client, key)
+                await peer("aclose(client)")
+            finally:
+                process.kill()
+
+    run(main, any_server)
