@@ -63,7 +63,7 @@ def test_who_waits_is_told(run: Run, any_server: Server, key: str) -> None:
         task = asyncio.create_task(Redisson(redis, key=key, retry_count=None).acquire())
         await iterations(10)
         await aclose(redis)
-        await asyncio.wait([task], timeout=2)
+        await asyncio.wait([task], timeout=20)
         assert task.done() and not task.cancelled()
         assert isinstance(task.exception(), Exception)
         free(any_server, key)

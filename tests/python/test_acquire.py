@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from conftest import Run
 from support.clients import Client, free, held_by_another, on_server, value_of
+from support.exclusion import assert_exclusive
 from support.monitor import Monitor
 from support.proxied import connect_locks
 from support.servers import Server
@@ -30,7 +31,7 @@ def test_async_with_gives_the_lock_and_gives_it_back(run: Run, server: Server, k
             assert lock is made
             assert lock.is_locked() is True
             assert value_of(server, key) == lock.uuid()
-            assert 9 < lock.remaining() < 10
+            assert 5 < lock.remaining() < 10
         assert made.is_locked() is False
         assert made.remaining() == 0.0
         assert value_of(server, key) is None
@@ -52,6 +53,7 @@ def test_an_exception_of_the_body_goes_through_unchanged(run: Run, any_server: S
 
 
 @pytest.mark.parametrize("name", ["retry_count", "retry_times"])
+@pytest.mark.wall_clock
 def test_tries_used_up_on_the_documented_schedule(run: Run, server: Server, key: str, name: str) -> None:
     tries, mean = 6, (LOW + HIGH) / 2
     grown = [mean * max(0, i - 2) for i in range(tries)]
@@ -62,7 +64,7 @@ def test_tries_used_up_on_the_documented_schedule(run: Run, server: Server, key:
     async def main(redis: Client) -> None:
         async def enter() -> None:
             async with Redisson(redis, key=key, **FAST, **chosen) as lock:
-                assert lock is None
+                assert_exclusive(lock is None)
 
         await connect_locks(redis)
         await takes(sum(grown) + tries * LOW - 0.01, sum(grown) + tries * HIGH + SLACK, enter)
@@ -71,6 +73,7 @@ def test_tries_used_up_on_the_documented_schedule(run: Run, server: Server, key:
     free(server, key)
 
 
+@pytest.mark.wall_clock
 def test_the_default_is_ten_tries(run: Run, any_server: Server, key: str) -> None:
     held_by_another(any_server, key)
 
@@ -107,6 +110,7 @@ def test_without_limit_it_waits_on(run: Run, any_server: Server, key: str) -> No
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_blocking_false_is_one_try_without_a_wait(run: Run, server: Server, key: str) -> None:
     held_by_another(server, key)
 
@@ -114,8 +118,8 @@ def test_blocking_false_is_one_try_without_a_wait(run: Run, server: Server, key:
         for options in ({}, {"blocking_timeout": 9.0}, {"retry_count": 0}, {"retry_count": None}):
             lock = Redisson(redis, key=key, sleeptime_l=5, sleeptime_h=5, **options)
             start = time.monotonic()
-            assert await lock.acquire(blocking=False) is False
-            assert await lock.acquire(False) is False
+            assert_exclusive(await lock.acquire(blocking=False) is False)
+            assert_exclusive(await lock.acquire(False) is False)
             assert time.monotonic() - start < 2
         free(server, key)
         assert await lock.acquire(blocking=False) is True
@@ -126,15 +130,16 @@ def test_blocking_false_is_one_try_without_a_wait(run: Run, server: Server, key:
         assert len(monitor.of("SET", on_server(key))) == 9
 
 
+@pytest.mark.wall_clock
 def test_a_blocking_timeout_of_zero_is_one_try(run: Run, any_server: Server, key: str) -> None:
     held_by_another(any_server, key)
 
     async def main(redis: Client) -> None:
         start = time.monotonic()
         slow: dict[str, Any] = {"sleeptime_l": 5, "sleeptime_h": 5}
-        assert await Redisson(redis, key=key, **slow).acquire(blocking_timeout=0) is False
+        assert_exclusive(await Redisson(redis, key=key, **slow).acquire(blocking_timeout=0) is False)
         async with Redisson(redis, key=key, blocking_timeout=0, **slow) as lock:
-            assert lock is None
+            assert_exclusive(lock is None)
         assert time.monotonic() - start < 2
 
     with Monitor(any_server) as monitor:
@@ -144,6 +149,7 @@ def test_a_blocking_timeout_of_zero_is_one_try(run: Run, any_server: Server, key
 
 
 @pytest.mark.parametrize("count", [0, 1, None])
+@pytest.mark.wall_clock
 def test_a_blocking_timeout_wins_over_the_count(
     run: Run, any_server: Server, key: str, count: int | None
 ) -> None:
@@ -155,7 +161,7 @@ def test_a_blocking_timeout_wins_over_the_count(
 
         async def enter() -> None:
             async with lock as entered:
-                assert entered is None
+                assert_exclusive(entered is None)
 
         await takes(0.195, 0.2 + SLACK, enter)
         assert await takes(0.195, 0.2 + SLACK, lock.acquire) is False

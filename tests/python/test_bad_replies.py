@@ -131,11 +131,13 @@ async def meet_all(found: list[Bad], key: str) -> None:
 
 @pytest.mark.exact
 @pytest.mark.parametrize("verb", list(SORTS))
+@pytest.mark.wall_clock
 def test_bad_replies(key: str, verb: str) -> None:
     strategy, many = SORTS[verb]
     asyncio.run(meet_all([Bad(verb, answer) for answer in drawn(strategy, many)], key))
 
 
+@pytest.mark.wall_clock
 def test_any_text_of_an_error(key: str) -> None:
     asyncio.run(meet_all([Bad("TRY", answer) for answer in drawn(ERROR, 40)], key))
 

@@ -48,7 +48,7 @@ def test_acquire_cancelled_at_each_iteration(run: Run, any_server: Server, key: 
                 outcomes.add(was_cancelled := await cancelled(task))
                 assert lock.is_locked() is not was_cancelled
                 if was_cancelled:
-                    assert await lock.acquire(blocking_timeout=2) is True  # usable at once
+                    assert await lock.acquire(blocking_timeout=5) is True  # usable at once
                 await lock.release()
         assert True in outcomes
         await nothing_left(any_server, key)

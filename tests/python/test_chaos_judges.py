@@ -403,6 +403,7 @@ def through_proxy(test: Callable[[ChaosProxy, Any, Any], Any]) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.wall_clock
 def test_proxy_delays() -> None:
     async def test(proxy: ChaosProxy, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         loop = asyncio.get_running_loop()
@@ -417,6 +418,7 @@ def test_proxy_delays() -> None:
     through_proxy(test)
 
 
+@pytest.mark.wall_clock
 def test_proxy_delays_the_first_answer_of_a_new_connection() -> None:
     async def test(proxy: ChaosProxy, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         fault = asyncio.ensure_future(proxy.delay_logins(0.1, 0.1))
@@ -453,6 +455,7 @@ def test_proxy_cuts_within_a_reply(way: str) -> None:
 
 
 @pytest.mark.parametrize("directions", [("up", "down"), ("up",), ("down",)])
+@pytest.mark.wall_clock
 def test_proxy_swallows_in_each_direction_and_resets_what_lost_bytes(directions: tuple[str, ...]) -> None:
     async def test(proxy: ChaosProxy, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         fault = asyncio.ensure_future(proxy.swallow(directions, 0.1, "rst"))
@@ -465,6 +468,7 @@ def test_proxy_swallows_in_each_direction_and_resets_what_lost_bytes(directions:
     through_proxy(test)
 
 
+@pytest.mark.wall_clock
 def test_what_lost_bytes_stays_dead() -> None:
     async def test(proxy: ChaosProxy, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         fault = asyncio.ensure_future(proxy.swallow(("down",), 0.05, "dead"))
@@ -478,6 +482,7 @@ def test_what_lost_bytes_stays_dead() -> None:
     through_proxy(test)
 
 
+@pytest.mark.wall_clock
 def test_a_request_in_hand_reaches_the_server_after_its_connection_ended() -> None:
     arrived = asyncio.Event()
 
@@ -518,6 +523,7 @@ def test_a_request_in_hand_reaches_the_server_after_its_connection_ended() -> No
         ("unwatched", "safe", "block", {"kept"}, {"register", "intervals", "told"}),
     ],
 )
+@pytest.mark.wall_clock
 def test_judges_catch_a_lock_with_a_planted_fault(
     any_server: Server, cheat: str, plan: str, only: str, caught_by: set[str], let_pass_by: set[str]
 ) -> None:

@@ -123,6 +123,7 @@ def broken_log() -> Any:
     logger.removeHandler(handler)
 
 
+@pytest.mark.wall_clock
 def test_a_log_handler_that_raises_costs_no_lock(
     run: Run, any_server: Server, key: str, broken_log: logging.Handler
 ) -> None:
@@ -137,7 +138,8 @@ def test_a_log_handler_that_raises_costs_no_lock(
             assert lock is not None
             kept = Redisson(redis, key=f"{key}-kept", ex=1.5)
             assert await kept.acquire()
-            waits = asyncio.create_task(Redisson(redis, key=key, retry_count=None).acquire())
+            following = Redisson(redis, key=key, retry_count=None)
+            waits = asyncio.create_task(following.acquire())
             await asyncio.sleep(0)
             free(any_server, key)
             await aeventually(lambda: not lock.is_locked())
@@ -146,6 +148,7 @@ def test_a_log_handler_that_raises_costs_no_lock(
             await aeventually(lambda: kept.remaining() > left)  # renewed
             assert value_of(any_server, kept.key) == kept.uuid()
             await kept.release()
+        await following.release()
 
     run(main, any_server)
     assert seen and all("no space left" in text for text in seen)
@@ -154,6 +157,7 @@ def test_a_log_handler_that_raises_costs_no_lock(
 # ---- tasks that are not CPython's own in C ----
 
 
+@pytest.mark.mutual_exclusion
 def test_tasks_in_python(run: Run, any_server: Server, key: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A task class in Python asks more of what it awaits than the one in C."""
     tasks_module: Any = asyncio.tasks
@@ -216,6 +220,7 @@ def elsewhere(body: Callable[[], object]) -> None:
     assert not thread.is_alive() and errors == []
 
 
+@pytest.mark.wall_clock
 def test_a_held_lock_that_is_collected_on_another_thread(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
@@ -232,6 +237,7 @@ def test_a_held_lock_that_is_collected_on_another_thread(run: Run, any_server: S
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_a_waiter_that_is_destroyed_on_another_thread(run: Run, any_server: Server, key: str) -> None:
     """It leaves the queue, or passes on what it was given; the next one is served."""
 
@@ -289,6 +295,7 @@ def test_the_client_goes_on_another_thread(loop_kind: str, any_server: Server, k
     run_on_loop(loop_kind, main)
 
 
+@pytest.mark.wall_clock
 def test_looks_from_another_thread_do_no_harm(run: Run, any_server: Server, key: str) -> None:
     """is_locked() and the like answer from any thread; to await belongs to the loop of the hold."""
 
@@ -341,6 +348,7 @@ def begin_and_collect() -> Coroutine[Any, Any, list[str]]:
     return coroutine
 
 
+@pytest.mark.wall_clock
 def test_a_collection_in_the_midst_of_a_call_leaves_its_frames_whole(
     run: Run, any_server: Server, key: str
 ) -> None:
@@ -374,6 +382,7 @@ def test_a_collection_in_the_midst_of_a_call_leaves_its_frames_whole(
         run(main, any_server, socket_timeout=0.3)
 
 
+@pytest.mark.wall_clock
 def test_an_interrupt_while_the_loop_is_woken_costs_no_waiter(any_server: Server, key: str) -> None:
     """A thread takes in that a lock is passed on, and cannot tell the loop; the interrupt is raised later."""
     struck: list[int] = []
@@ -479,6 +488,7 @@ for _ in range(8):
 """
 
 
+@pytest.mark.wall_clock
 def test_loops_and_interpreters_that_end_at_random_points(
     any_server: Server, key: str, loop_kind: str
 ) -> None:

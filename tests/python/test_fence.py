@@ -101,6 +101,7 @@ def bank(any_server: Server, tmp_path: Path) -> Bank:
 
 
 @pytest.mark.parametrize("stop", [0, 1])
+@pytest.mark.mutual_exclusion
 def test_who_was_suspended_changes_nothing(bank: Bank, stop: int) -> None:
     slow = bank.suspended(10, stop)
     assert bank.deposits(5).returncode == 0
@@ -109,6 +110,7 @@ def test_who_was_suspended_changes_nothing(bank: Bank, stop: int) -> None:
 
 
 @pytest.mark.parametrize("stop", [0, 1])
+@pytest.mark.mutual_exclusion
 def test_who_wakes_while_the_next_one_works_changes_nothing(bank: Bank, stop: int) -> None:
     slow = bank.suspended(10, stop)
     rightful = bank.deposits(5, 1)
@@ -272,6 +274,7 @@ def moved(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Cl
 
 
 @pytest.mark.parametrize("fault", ["cut", "flush", "cut and delete, clock moved"])
+@pytest.mark.mutual_exclusion
 def test_who_comes_later_has_a_higher_number(
     run: Run, moved: tuple[Server, Clock], key: str, fault: str
 ) -> None:
@@ -285,6 +288,7 @@ def test_not_where_the_data_are_gone_and_the_clock_was_set_back(
     assert run(lambda: misordered_under(*moved, key, "flush, clock moved"))
 
 
+@pytest.mark.wall_clock
 def test_a_number_that_comes_after_a_hand_off_is_none(run: Run, any_server: Server, key: str) -> None:
     """The next task has the same token: the server takes the late question for its own."""
 

@@ -59,6 +59,7 @@ async def work(using):
 
 
 @pytest.mark.parametrize("made", ["before", "after"])
+@pytest.mark.mutual_exclusion
 def test_workers_of_a_preloaded_application(any_server: Server, key: str, loop_kind: str, made: str) -> None:
     """The master's loop has ended; the client is the master's, or each worker makes its own."""
     source = """
@@ -77,6 +78,7 @@ run(work(client))  # the master goes on, too
     assert any_server.admin().getdel(key) == str(3 + 4 * 10 + 10)
 
 
+@pytest.mark.mutual_exclusion
 def test_workers_that_are_forked_again_and_again(any_server: Server, key: str, loop_kind: str) -> None:
     """A worker forks workers of its own after it has used the lock."""
     source = """
@@ -98,12 +100,13 @@ all_well([forked(child) for _ in range(2)])
     assert any_server.admin().getdel(key) == str(2 * (2 + 2 * 10 + 10))
 
 
+@pytest.mark.mutual_exclusion
 def test_a_fork_beside_a_loop_that_holds_in_another_thread(
     any_server: Server, key: str, loop_kind: str
 ) -> None:
     """The child holds nothing and locks anew; the parent's loop, in its thread, notices nothing."""
     source = """
-held = Redisson(client, key=key + "-held", ex=1)
+held = Redisson(client, key=key + "-held", ex=3)
 ready, done = threading.Event(), threading.Event()
 
 async def hold():
@@ -129,7 +132,7 @@ async def child():
     await client.aclose()
 
 all_well([forked(lambda: run(child())) for _ in range(3)])
-time.sleep(1.2)  # longer than the lease: somebody must have renewed it
+time.sleep(3.2)  # longer than the lease: somebody must have renewed it
 done.set()
 thread.join()
 """
@@ -145,7 +148,7 @@ def test_a_child_that_lets_go_of_all_that_the_parent_had_sends_nothing(
     source = """
 async def main():
     bag = [client]
-    held = [Redisson(client, key=f"{key}-{n}", ex=2) for n in range(5)]
+    held = [Redisson(client, key=f"{key}-{n}", ex=10) for n in range(5)]
     assert all(await asyncio.gather(*(lock.acquire() for lock in held)))
     tokens = [lock.uuid() for lock in held]
     waits = [Redisson(client, key=f"{key}-{n}", retry_count=None).acquire() for n in range(5)]

@@ -79,6 +79,7 @@ DRIPS = {
 
 
 @pytest.mark.exact
+@pytest.mark.wall_clock
 def test_a_reply_that_comes_byte_by_byte_and_never_ends(run: Run, key: str) -> None:
     """Each byte in time, the reply never: it is the whole reply that has a deadline."""
 
@@ -108,6 +109,7 @@ def test_a_reply_that_comes_byte_by_byte_and_never_ends(run: Run, key: str) -> N
 @pytest.mark.parametrize(
     "name", [name for name in HOSTILE if "end" in name or "huge" in name or "deep" in name]
 )
+@pytest.mark.wall_clock
 def test_memory_stays_flat_while_a_flood_comes(run: Run, key: str, name: str) -> None:
     def script(asked: Asked) -> object:
         if asked.verb == "TRY":
@@ -138,6 +140,7 @@ FIRST: dict[str, object] = {
 
 @pytest.mark.exact
 @pytest.mark.parametrize("name", list(FIRST))
+@pytest.mark.wall_clock
 def test_a_flood_instead_of_a_greeting(run: Run, key: str, name: str) -> None:
     """The client's library reads the greeting; no command of a lock is sent to such a server."""
 
@@ -157,6 +160,7 @@ def test_a_flood_instead_of_a_greeting(run: Run, key: str, name: str) -> None:
     [b"+OK\r\n", b":1\r\n", b"$-1\r\n", b"-ERR you\r\n", b"\xff"],
     ids=["ok", "one", "nil", "error", "ff"],
 )
+@pytest.mark.wall_clock
 def test_replies_that_nobody_asked_for_without_end(run: Run, key: str, talk: bytes) -> None:
     """A lease outlives it: each connection that talks out of turn is dropped, and the next one renews."""
 
@@ -175,6 +179,7 @@ def test_replies_that_nobody_asked_for_without_end(run: Run, key: str, talk: byt
     run(main)
 
 
+@pytest.mark.wall_clock
 def test_many_clients_of_a_hostile_server_at_once(run: Run, key: str) -> None:
     """A hundred waiters of one key, ten of their own: each gets its error, and none dials in a circle."""
 

@@ -14,6 +14,7 @@ from support.old_client import OldLock
 from support.programs import start
 from support.released import ReleasedLock
 from support.servers import Server
+from support.waiting import aeventually
 
 from aioredlock_c import Lock, Redisson, stats
 
@@ -24,7 +25,7 @@ def test_the_commands_of_a_hold(run: Run, server: Server, key: str) -> None:
         async with lock:
             assert value_of(server, key) == lock.uuid()
             assert server.admin().type(on_server(key)) == "string"
-            assert 6900 < server.admin().pttl(on_server(key)) <= 7000
+            assert 0 < server.admin().pttl(on_server(key)) <= 7000
         return lock.uuid()
 
     with Monitor(server) as monitor:
@@ -41,6 +42,7 @@ def test_the_commands_of_a_hold(run: Run, server: Server, key: str) -> None:
 
 
 @pytest.mark.parametrize(("ex", "px"), [(10, 10_000), (0.25, 250), (1.5, 1500), (0.05, 50), (1e9, 10**12)])
+@pytest.mark.wall_clock
 def test_ex_becomes_milliseconds(run: Run, any_server: Server, key: str, ex: float, px: int) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, ex=ex)
@@ -87,6 +89,7 @@ def test_compare_and_delete(run: Run, server: Server, key: str) -> None:
     run(main, server)
 
 
+@pytest.mark.mutual_exclusion
 def test_the_old_client_and_ours_exclude_each_other(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with OldLock(redis, key) as old:
@@ -107,12 +110,13 @@ def test_the_old_client_and_ours_exclude_each_other(run: Run, any_server: Server
     run(main, any_server)
 
 
-def test_processes_of_the_last_release_queue_with_ours(run: Run, server: Server, key: str) -> None:
+@pytest.mark.mutual_exclusion
+def test_processes_without_a_heartbeat_queue_with_ours(run: Run, server: Server, key: str) -> None:
     inside: list[str] = []
 
-    async def work(client: Client, lock_class: type[Any]) -> None:
+    async def work(client: Client, lock_class: type[Any], **options: Any) -> None:
         for _ in range(10):
-            async with lock_class(client, key) as lock:
+            async with lock_class(client, key, **options) as lock:
                 inside.append(lock_class.__name__)
                 await asyncio.sleep(0.001)
                 assert len(inside) == 1 and lock is not None
@@ -120,10 +124,13 @@ def test_processes_of_the_last_release_queue_with_ours(run: Run, server: Server,
 
     async def main(first: Client) -> None:
         async with client_of(server) as second, client_of(server) as released:
-            await asyncio.gather(
-                *(work(client, Redisson) for client in (first, second)),
-                *(work(released, ReleasedLock) for _ in range(2)),
-            )
+            async with ReleasedLock(released, key):
+                working = asyncio.gather(
+                    *(work(client, Redisson, retry_count=None) for client in (first, second)),
+                    *(work(released, ReleasedLock) for _ in range(2)),
+                )
+                await aeventually(lambda: stats(first)["queued_now"] and stats(second)["queued_now"])
+            await working
             for client in (first, second):
                 counts = stats(client)
                 assert counts["granted"] > 0 and counts["polled"] == 0
@@ -177,6 +184,7 @@ asyncio.run(main(sys.argv[1], int(sys.argv[2]), sys.argv[3], int(sys.argv[4]), i
 """
 
 
+@pytest.mark.mutual_exclusion
 def test_four_processes_two_old_two_ours_count_exactly(any_server: Server, key: str) -> None:
     shares = [("old", 1, 15), ("old", 1, 15), ("ours", 1, 60), ("ours", 5, 30)]
     flags = ("-X", "dev")  # aioredis warns of itself

@@ -38,6 +38,7 @@ def test_it_leaves_nothing_wherever_it_breaks(
 
 
 @pytest.mark.parametrize("first", [b"-LOADING Redis is loading\r\n", None], ids=["loading", "silence"])
+@pytest.mark.wall_clock
 def test_who_does_not_serve_yet_is_asked_again(run: Run, key: str, first: object) -> None:
     def script(asked: Asked) -> object:
         if asked.verb != "PROBE":

@@ -39,6 +39,7 @@ def teller() -> tuple[Told, Callable[[Redisson, LockLostError], None]]:
     return told, on_lost
 
 
+@pytest.mark.wall_clock
 def test_it_is_called_once_with_the_lock_and_the_error(
     run: Run, server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -63,6 +64,7 @@ def test_it_is_called_once_with_the_lock_and_the_error(
     assert logged(caplog) == []  # told once is enough
 
 
+@pytest.mark.wall_clock
 def test_it_is_called_for_each_hold_of_one_object(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         told, on_lost = teller()
@@ -119,6 +121,7 @@ def test_never_from_within_a_call(run: Run, any_server: Server, key: str, look: 
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_a_hold_left_between_the_loss_and_the_call_is_told_all_the_same(
     run: Run, any_server: Server, key: str
 ) -> None:
@@ -167,6 +170,7 @@ def test_the_lock_is_kept_alive_until_the_call(run: Run, any_server: Server, key
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_it_runs_in_the_context_of_the_acquire(run: Run, any_server: Server, key: str) -> None:
     variable: contextvars.ContextVar[str] = contextvars.ContextVar("variable", default="none")
     seen: list[str] = []
@@ -234,6 +238,7 @@ def test_a_coroutine_runs_as_a_task_that_is_kept(run: Run, any_server: Server, k
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_it_may_acquire_anew_after_acquire(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         results: list[bool] = []
@@ -274,6 +279,7 @@ class BrokenError(Exception):
 
 
 @pytest.mark.parametrize("kind", ["function", "coroutine", "no coroutine of ours"])
+@pytest.mark.wall_clock
 def test_an_exception_goes_to_the_loops_handler(run: Run, any_server: Server, key: str, kind: str) -> None:
     async def main(redis: Client) -> None:
         contexts: list[dict[str, Any]] = []
@@ -401,6 +407,7 @@ def test_a_body_can_be_cancelled_from_python_3_11_on() -> None:
             Redisson(client, on_lost="cancel")
 
 
+@pytest.mark.wall_clock
 def test_nothing_is_told_where_nothing_was_lost(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -421,6 +428,7 @@ def test_nothing_is_told_where_nothing_was_lost(
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_a_cycle_through_the_callable_is_collected(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         alive: list[weakref.ref[Any]] = []
@@ -472,5 +480,6 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
 
 
 @pytest.mark.parametrize("turns_left", [0, 1, 2, 5])
+@pytest.mark.wall_clock
 def test_a_program_that_ends_meanwhile_says_nothing(any_server: Server, key: str, turns_left: int) -> None:
     assert run_clean(ENDING, any_server.port, key, turns_left) == ""

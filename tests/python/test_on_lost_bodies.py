@@ -38,6 +38,7 @@ def make(redis: Any, key: str, **options: Any) -> Redisson:
 
 
 @pytest.mark.parametrize("depth", [2, 3])
+@pytest.mark.wall_clock
 def test_of_locks_lost_at_once_the_outermost_raises(
     run: Run, any_server: Server, key: str, depth: int, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -63,6 +64,7 @@ def test_of_locks_lost_at_once_the_outermost_raises(
 
 
 @pytest.mark.parametrize("which", ["inner", "outer"])
+@pytest.mark.wall_clock
 def test_of_two_locks_one_is_lost(run: Run, any_server: Server, key: str, which: str) -> None:
     async def main(redis: Client) -> None:
         outer = make(redis, f"{key}-outer", ex=EX if which == "outer" else 10)
@@ -83,6 +85,7 @@ def test_of_two_locks_one_is_lost(run: Run, any_server: Server, key: str, which:
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_the_outer_lock_is_lost_while_the_inner_one_is_being_left(
     run: Run, any_server: Server, key: str
 ) -> None:
@@ -121,6 +124,7 @@ def test_acquire_has_no_body_to_cancel(run: Run, any_server: Server, key: str, k
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_a_call_driven_by_hand_has_no_task_to_cancel(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = make(redis, key)
@@ -154,6 +158,7 @@ def test_who_is_not_given_the_lock_is_not_cancelled(run: Run, any_server: Server
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_what_the_program_closed_was_not_lost(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -189,6 +194,7 @@ def test_the_lock_does_not_keep_the_task(run: Run, any_server: Server, key: str)
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_the_next_body_of_the_object_is_not_cancelled_for_the_last_one(
     run: Run, any_server: Server, key: str
 ) -> None:
@@ -272,6 +278,7 @@ def test_a_body_that_waits_for_another_lock(run: Run, any_server: Server, key: s
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_many_bodies_lose_their_locks_at_once(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         entered = 0

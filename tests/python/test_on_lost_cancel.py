@@ -38,6 +38,7 @@ def make(redis: Any, key: str, **options: Any) -> Redisson:
 # ---- the table: how the body ends -> how `async with` ends ----
 
 
+@pytest.mark.wall_clock
 def test_a_body_that_awaits_is_cancelled(
     run: Run, server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -82,6 +83,7 @@ def test_a_body_that_ends_normally_raises(run: Run, any_server: Server, key: str
 
 
 @pytest.mark.parametrize("look", ["is_locked", "ensure_held"])
+@pytest.mark.wall_clock
 def test_a_body_left_between_the_loss_and_the_cancel(
     run: Run, any_server: Server, key: str, look: str
 ) -> None:
@@ -102,6 +104,7 @@ def test_a_body_left_between_the_loss_and_the_cancel(
 
 
 @pytest.mark.parametrize("kind", [BodyError, KeyError, asyncio.CancelledError, asyncio.TimeoutError])
+@pytest.mark.wall_clock
 def test_an_exception_of_the_bodys_own_goes_through(
     run: Run, any_server: Server, key: str, kind: type[BaseException], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -122,6 +125,7 @@ def test_an_exception_of_the_bodys_own_goes_through(
     assert key in text and "lost" in text
 
 
+@pytest.mark.wall_clock
 def test_an_exception_raised_for_the_cancel_goes_through(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -152,6 +156,7 @@ def both_soon(lock: Redisson, other: Callable[[], object], first: str) -> None:
 
 
 @pytest.mark.parametrize("first", ["ours", "theirs"])
+@pytest.mark.wall_clock
 def test_a_request_of_somebody_else_goes_on(
     run: Run, any_server: Server, key: str, first: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -228,6 +233,7 @@ def test_a_loss_told_late_by_the_release(
 # ---- inside and outside of timeouts ----
 
 
+@pytest.mark.wall_clock
 def test_within_a_timeout_that_does_not_expire(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with asyncio.timeout(10):
@@ -295,6 +301,7 @@ def test_around_a_timeout_that_expires_at_once(run: Run, any_server: Server, key
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_around_a_timeout_that_expired_before(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -333,6 +340,7 @@ def test_wait_for_around_and_within(run: Run, any_server: Server, key: str) -> N
 # ---- inside and outside of groups ----
 
 
+@pytest.mark.wall_clock
 def test_around_a_group(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         ended: list[str] = []
@@ -358,6 +366,7 @@ def test_around_a_group(run: Run, any_server: Server, key: str) -> None:
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_around_a_group_whose_child_fails(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -385,6 +394,7 @@ def test_around_a_group_whose_child_fails(
     assert len(told(caplog)) == 2
 
 
+@pytest.mark.wall_clock
 def test_a_body_that_another_task_has_entered(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -58,6 +58,7 @@ class Names:
 
 
 @pytest.mark.parametrize("limit", [{}, {"blocking": False}], ids=["tries", "once"])
+@pytest.mark.wall_clock
 def test_nobody_is_ended_by_what_failed_before_he_came(
     run: Run, proxy: Proxy, key: str, limit: dict[str, Any]
 ) -> None:
@@ -79,6 +80,7 @@ def test_nobody_is_ended_by_what_failed_before_he_came(
     run(main)
 
 
+@pytest.mark.wall_clock
 def test_a_try_without_waiting_costs_one_attempt(run: Run, proxy: Proxy, key: str) -> None:
     async def main() -> None:
         async with via(proxy, retry=Retry(ConstantBackoff(1), 5)) as client:
@@ -170,6 +172,7 @@ def test_a_refused_login_is_repeated_once_a_second(run: Run, key: str) -> None:
 # ---- who waits, and who holds ----
 
 
+@pytest.mark.wall_clock
 def test_a_name_that_is_gone_for_a_while_ends_nobody(
     proxy: Proxy, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -189,6 +192,7 @@ def test_a_name_that_is_gone_for_a_while_ends_nobody(
 
 
 @pytest.mark.parametrize("slow", ["names", "threads"])
+@pytest.mark.wall_clock
 def test_a_slow_way_back_costs_no_lease(
     proxy: Proxy, key: str, slow: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -214,6 +218,7 @@ def test_a_slow_way_back_costs_no_lease(
     asyncio.run(main())
 
 
+@pytest.mark.wall_clock
 def test_a_slow_login_costs_no_lease(run: Run, key: str) -> None:
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb], queue=True) as server:
@@ -230,6 +235,7 @@ def test_a_slow_login_costs_no_lease(run: Run, key: str) -> None:
 @pytest.mark.parametrize(
     ("error", "setting"), [("NOREPLICAS", "min-replicas-to-write"), ("OOM", "maxmemory")]
 )
+@pytest.mark.wall_clock
 def test_who_refuses_for_a_while_is_waited_for_and_named(
     run: Run, any_server: Server, key: str, error: str, setting: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -249,6 +255,7 @@ def test_who_refuses_for_a_while_is_waited_for_and_named(
 @pytest.mark.parametrize(
     "text", ["BUSY running a script", "NOPERM no rights", "SURPRISE nobody has heard of"]
 )
+@pytest.mark.wall_clock
 def test_a_refused_release_goes_with_the_next_answer(run: Run, key: str, text: str) -> None:
     """Whatever the error is."""
     refuses = True

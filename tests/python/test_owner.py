@@ -51,6 +51,7 @@ def test_a_holder_is_shown(
 
 
 @pytest.mark.parametrize("how", [None, CLOSE])
+@pytest.mark.wall_clock
 def test_a_question_over_a_dead_connection_is_asked_again(run: Run, how: object) -> None:
     """The client itself does not: it has no retries. how: None: the connection is silent."""
 

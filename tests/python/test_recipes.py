@@ -160,6 +160,7 @@ def leaders(programs: list[Program]) -> list[Program]:
     return [program for program, count in zip(programs, printed(), strict=True) if count]
 
 
+@pytest.mark.mutual_exclusion
 def test_one_replica_leads_and_hands_over_on_sigterm(start: Start) -> None:
     replicas = [start("leader.py") for _ in range(3)]
     eventually(lambda: any(replica.lines for replica in replicas), 20)
@@ -192,6 +193,7 @@ def test_a_leader_is_found_again_after_an_outage(server: Server, start: Start) -
 # ---- the others ----
 
 
+@pytest.mark.mutual_exclusion
 def test_a_missing_value_is_computed_once(start: Start) -> None:
     programs = [start("cache.py") for _ in range(3)]
     assert [program.ends() for program in programs] == [0, 0, 0]
@@ -227,6 +229,7 @@ def test_a_long_job_ends_on_sigterm_and_frees_its_lock(server: Server, start: St
     assert not server.admin().exists("import-orders")
 
 
+@pytest.mark.wall_clock
 def test_a_cron_job_that_hangs_ends_and_frees_its_lock(server: Server) -> None:
     with imported("cron", server) as module:
         module.LIMIT = 0.05
@@ -235,6 +238,7 @@ def test_a_cron_job_that_hangs_ends_and_frees_its_lock(server: Server) -> None:
     assert not server.admin().exists("nightly", "nightly:done")
 
 
+@pytest.mark.wall_clock
 def test_a_cron_job_does_not_wait_for_ever(server: Server) -> None:
     server.admin().set("nightly", "another machine")
     with imported("cron", server) as module:
@@ -243,12 +247,14 @@ def test_a_cron_job_does_not_wait_for_ever(server: Server) -> None:
             asyncio.run(module.main())
 
 
+@pytest.mark.mutual_exclusion
 def test_a_cron_job_is_done_on_one_machine(start: Start) -> None:
     machines = [start("cron.py") for _ in range(3)]
     assert [machine.ends() for machine in machines] == [0, 0, 0]
     assert [line for machine in machines for line in machine.lines] == ["working"]
 
 
+@pytest.mark.wall_clock
 def test_a_cron_job_that_crashed_is_done_by_the_next_machine(server: Server, start: Start) -> None:
     first = start("cron.py")
     eventually(lambda: first.lines, 20)

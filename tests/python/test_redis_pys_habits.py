@@ -13,6 +13,7 @@ import redis.asyncio
 import redis.asyncio.lock
 from conftest import Run, run_on_loop
 from support.clients import Client, make_client
+from support.exclusion import assert_exclusive
 from support.losing import told
 from support.programs import run_clean
 from support.proxied import proxy_before, via
@@ -24,6 +25,7 @@ from aioredlock_c import Lock, LockError, LockLostError, LockNotAcquiredError, a
 # ---- one object for many tasks ----
 
 
+@pytest.mark.mutual_exclusion
 def test_tasks_take_turns_with_one_object(run: Run, any_server: Server, key: str) -> None:
     async def main(client: Client) -> None:
         lock, inside, most = Lock(client, key), [0], [0]
@@ -79,6 +81,7 @@ def test_a_task_that_waits_for_itself(
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_who_has_lost_it_leaves_the_next_one_alone(run: Run, any_server: Server, key: str) -> None:
     """redis-py's release() would release what another task has by the same object."""
 
@@ -88,7 +91,8 @@ def test_who_has_lost_it_leaves_the_next_one_alone(run: Run, any_server: Server,
         async def loses(enter: Any, leave: Any) -> None:
             await enter()
             await taken.wait()
-            assert not lock.is_locked() and lock.remaining() == 0 and not await lock.owned()
+            assert_exclusive(not lock.is_locked())
+            assert lock.remaining() == 0 and not await lock.owned()
             with pytest.raises(LockLostError) as caught:
                 lock.ensure_held()
             assert caught.value.reason == "limit"
@@ -143,6 +147,7 @@ class Noting(Lock):
         await super().do_release(expected_token)
 
 
+@pytest.mark.wall_clock
 def test_async_with_calls_what_a_subclass_overrides(run: Run, any_server: Server, key: str) -> None:
     class Asking(Lock):
         asked = 0
@@ -341,6 +346,7 @@ def test_the_log_says_once_that_older_processes_write_other_keys(
 # ---- the end of a body ----
 
 
+@pytest.mark.wall_clock
 def test_an_outage_at_the_end_of_the_body(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -34,6 +34,7 @@ async def check_held(server: Server, key: str, lock: Redisson, seconds: float) -
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.wall_clock
 def test_a_hold_of_several_times_ex_keeps_its_key_twice(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async def entered() -> None:
@@ -55,6 +56,7 @@ def test_a_hold_of_several_times_ex_keeps_its_key_twice(run: Run, server: Server
     run(main, server)
 
 
+@pytest.mark.wall_clock
 def test_renewals_come_at_a_third_of_ex(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key, ex=0.6):
@@ -68,6 +70,7 @@ def test_renewals_come_at_a_third_of_ex(run: Run, any_server: Server, key: str) 
     assert all(command.source == "lua" for command in renewals)
 
 
+@pytest.mark.wall_clock
 def test_nothing_is_renewed_after_the_release(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         for _ in range(20):
@@ -101,6 +104,7 @@ BREAKINGS: list[Breaking] = [
 ]
 
 
+@pytest.mark.wall_clock
 def test_a_lock_that_is_taken_away_is_lost_within_a_renewal(
     run: Run, server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -134,6 +138,7 @@ def test_a_lock_that_is_taken_away_is_lost_within_a_renewal(
     assert {record.levelno for record in records} == {logging.WARNING}
 
 
+@pytest.mark.wall_clock
 def test_scripts_flushed_during_a_hold_do_no_harm(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, ex=EX)
@@ -148,6 +153,7 @@ def test_scripts_flushed_during_a_hold_do_no_harm(run: Run, server: Server, key:
     run(main, server)
 
 
+@pytest.mark.wall_clock
 def test_an_extension_outlasts_renewals_and_then_ex_counts_again(
     run: Run, any_server: Server, key: str
 ) -> None:
@@ -168,6 +174,7 @@ def test_an_extension_outlasts_renewals_and_then_ex_counts_again(
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_many_leases_are_kept_over_one_connection(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         before = connections(any_server)
@@ -187,6 +194,7 @@ def test_many_leases_are_kept_over_one_connection(run: Run, any_server: Server, 
 
 
 @pytest.mark.exact
+@pytest.mark.wall_clock
 def test_locks_that_are_held_do_not_slow_others_down(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async def cpu_of_pairs() -> float:

@@ -42,6 +42,7 @@ def sort(seconds: float) -> None:
 
 
 @pytest.mark.parametrize("block", [time.sleep, sort])
+@pytest.mark.wall_clock
 def test_a_body_that_blocks_the_loop_keeps_its_lock(
     run: Run, any_server: Server, key: str, block: Callable[[float], None], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -107,6 +108,7 @@ async def _leaves(lock: Redisson) -> None:
     pass
 
 
+@pytest.mark.wall_clock
 def test_whatever_is_asked_first_after_a_stall_finds_the_lock_held(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -191,6 +193,7 @@ def with_a_provider(server: Server) -> Client:
     return make_client(server, credential_provider=Provider())
 
 
+@pytest.mark.wall_clock
 def test_a_hundred_locks_are_kept_and_the_extra_connections_close(
     run: Run, any_server: Server, key: str
 ) -> None:
@@ -230,6 +233,7 @@ def relay_two(listener: socket.socket, server: Server) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="abstract sockets are Linux's")
+@pytest.mark.wall_clock
 def test_a_unix_socket_with_an_abstract_name(any_server: Server, key: str) -> None:
     name = f"\0{key}"
 
@@ -264,6 +268,7 @@ def test_stall_limit_0_turns_it_off(
     assert stalls(caplog) == []
 
 
+@pytest.mark.wall_clock
 def test_after_the_stall_limit_the_key_goes(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, ex=EX, stall_limit=1.5)
@@ -282,6 +287,7 @@ def test_after_the_stall_limit_the_key_goes(run: Run, any_server: Server, key: s
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_a_loop_that_is_not_run_keeps_its_locks(any_server: Server, key: str) -> None:
     loop = asyncio.new_event_loop()
     client = make_client(any_server)
@@ -316,6 +322,7 @@ def test_a_key_deleted_while_the_loop_is_blocked_is_lost(
     assert [text for text in caplog.messages if "lost" in text]
 
 
+@pytest.mark.wall_clock
 def test_two_loops_in_two_threads_one_is_blocked(any_server: Server, key: str) -> None:
     results: dict[str, bool] = {}
 
@@ -341,6 +348,7 @@ def test_two_loops_in_two_threads_one_is_blocked(any_server: Server, key: str) -
     assert results == {"True": True, "False": True}
 
 
+@pytest.mark.wall_clock
 def test_a_cut_before_the_stall_does_not_cost_the_lock(run: Run, any_server: Server, key: str) -> None:
     async def main() -> None:
         with proxy_before(any_server) as proxy:

@@ -15,6 +15,7 @@ from conftest import Run
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from support.clients import Client, client_of, free, held_by_another, make_client
+from support.exclusion import assert_exclusive
 from support.losing import outlive
 from support.proxied import cut_and_await, proxy_before, via
 from support.servers import Server
@@ -79,6 +80,7 @@ def test_a_hold_from_its_beginning_to_its_end(run: Run, server: Server, key: str
     run(main, server)
 
 
+@pytest.mark.wall_clock
 def test_waiting_handing_on_and_giving_up(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async def one() -> None:
@@ -89,10 +91,10 @@ def test_waiting_handing_on_and_giving_up(run: Run, any_server: Server, key: str
             tasks = [asyncio.create_task(one()) for _ in range(4)]
             await iterations(2)
             expect(redis, tries=1, acquired=1, held_now=1, waiting_now=4)
-            assert not await Redisson(redis, key=key).acquire(blocking=False)
-            assert not await Redisson(redis, key=key, retry_count=2, **BRISK).acquire()
-            assert not await Redisson(redis, key=key, blocking_timeout=0.01).acquire()
-            assert not await Redisson(redis, key=key, retry_count=0).acquire()
+            assert_exclusive(not await Redisson(redis, key=key).acquire(blocking=False))
+            assert_exclusive(not await Redisson(redis, key=key, retry_count=2, **BRISK).acquire())
+            assert_exclusive(not await Redisson(redis, key=key, blocking_timeout=0.01).acquire())
+            assert_exclusive(not await Redisson(redis, key=key, retry_count=0).acquire())
             expect(redis, tries=1, acquired=1, held_now=1, waiting_now=4, given_up=4)
             cancelled = tasks.pop()
             cancelled.cancel()
@@ -125,6 +127,7 @@ def test_tries_that_fail_and_errors(run: Run, any_server: Server, key: str) -> N
     run(unreachable)
 
 
+@pytest.mark.wall_clock
 def test_renewals(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key, ex=1.5):
@@ -140,6 +143,7 @@ def test_renewals(run: Run, any_server: Server, key: str) -> None:
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_renewals_of_a_loop_that_is_blocked(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key, ex=1) as lock:
@@ -152,6 +156,7 @@ def test_renewals_of_a_loop_that_is_blocked(run: Run, any_server: Server, key: s
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_a_loss_counts_once_however_it_is_found(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, ex=0.2, stall_limit=0)

@@ -28,6 +28,7 @@ def client(any_server: Server) -> Iterator[redis.Redis]:
         yield client
 
 
+@pytest.mark.mutual_exclusion
 def test_one_object_for_all_threads(client: redis.Redis, key: str) -> None:
     lock = Lock(client, key)
     with ThreadPoolExecutor(1) as pool, lock:
@@ -128,7 +129,7 @@ def test_an_interrupted_acquire_with_a_token_leaves_no_key(client: redis.Redis, 
     slow = Slow(connection_pool=client.connection_pool)
     with pytest.raises(KeyboardInterrupt):
         Lock(slow, key, timeout=60).acquire(token="mine")
-    eventually(lambda: not client.exists(key), 2)
+    eventually(lambda: not client.exists(key))
 
 
 def test_a_renewed_lock_extends_by_itself(client: redis.Redis, key: str) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from support.exclusion import assert_exclusive
 from support.programs import environment
 from support.servers import Server, found_binaries, running_server
 from support.waiting import eventually
@@ -27,6 +28,7 @@ def server() -> Iterator[Server]:
         yield server
 
 
+@pytest.mark.wall_clock
 def test_a_celery_task(server: Server, tmp_path: Path) -> None:
     """Once at a time; after a soft time limit the lock is free. After a hard one, or if its process is killed, the lock
     is free with the end of its lease."""
@@ -47,7 +49,7 @@ def test_a_celery_task(server: Server, tmp_path: Path) -> None:
             client.send_task("celery_task.import_orders", ["one"])
         eventually(lambda: log.read_text().count("one page 4") == 3, 40)
         pages = [line.split("page ")[1][0] for line in log.read_text().splitlines() if "one page" in line]
-        assert "".join(pages) == "01234" * 3
+        assert_exclusive("".join(pages) == "01234" * 3)
         client.send_task("celery_task.import_orders", ["two"], soft_time_limit=0.2)
         eventually(lambda: "SoftTimeLimitExceeded" in log.read_text(), 20)
         eventually(lambda: not server.admin().exists("import-two"), 2)
@@ -93,6 +95,7 @@ def django(server: Server, tmp_path: Path) -> dict[str, str]:
     return environment(REDIS_URL=server.url, PYTHONPATH=paths, DJANGO_SETTINGS_MODULE="settings")
 
 
+@pytest.mark.mutual_exclusion
 def test_a_django_command(django: dict[str, str]) -> None:
     command = [sys.executable, "-m", "django", "invoices"]
     machines = [subprocess.Popen(command, env=django, stdout=subprocess.PIPE, text=True) for _ in range(3)]

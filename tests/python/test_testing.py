@@ -21,6 +21,7 @@ import redis.exceptions
 import valkey.exceptions
 from conftest import Run
 from support.clients import Client, value_of
+from support.exclusion import assert_exclusive
 from support.servers import Server
 from support.waiting import aeventually, iterations
 
@@ -78,13 +79,14 @@ def test_the_examples_of_the_page(tmp_path: Path) -> None:
 # ---- busy ----
 
 
+@pytest.mark.wall_clock
 def test_waiting_takes_no_time(run: Run, locks: aioredlock_c.testing.Server) -> None:
     async def main() -> None:
         locks.take("x")
         with at_once():
-            assert await Redisson(None, key="x", retry_count=50).acquire() is False
-            assert await Redisson(None, key="x", blocking_timeout=3600).acquire() is False
-            assert await Redisson(None, key="x").acquire(blocking=False) is False
+            assert_exclusive(await Redisson(None, key="x", retry_count=50).acquire() is False)
+            assert_exclusive(await Redisson(None, key="x", blocking_timeout=3600).acquire() is False)
+            assert_exclusive(await Redisson(None, key="x").acquire(blocking=False) is False)
             with pytest.raises(LockNotAcquiredError):
                 async with Redisson(None, key="x", required=True):
                     pass
@@ -98,6 +100,7 @@ def test_waiting_takes_no_time(run: Run, locks: aioredlock_c.testing.Server) -> 
     run(main)
 
 
+@pytest.mark.wall_clock
 def test_time_does_not_fly_while_the_code_itself_has_the_lock(
     run: Run, locks: aioredlock_c.testing.Server
 ) -> None:
@@ -117,12 +120,13 @@ def test_time_does_not_fly_while_the_code_itself_has_the_lock(
     run(main)
 
 
+@pytest.mark.wall_clock
 def test_a_held_lock_is_kept_while_others_wait(run: Run, locks: aioredlock_c.testing.Server) -> None:
     async def main() -> None:
         locks.take("x")
         async with Redisson(None, key="y", ex=0.5) as held:
             assert held is not None
-            assert await Redisson(None, key="x", blocking_timeout=60).acquire() is False
+            assert_exclusive(await Redisson(None, key="x", blocking_timeout=60).acquire() is False)
             held.ensure_held()
 
     run(main)
@@ -132,6 +136,7 @@ def test_a_held_lock_is_kept_while_others_wait(run: Run, locks: aioredlock_c.tes
 
 
 @pytest.mark.parametrize("how, reason", [("take", "taken"), ("free", "deleted")])
+@pytest.mark.wall_clock
 def test_a_loss_is_noticed_at_once(
     run: Run, locks: aioredlock_c.testing.Server, how: str, reason: str
 ) -> None:
@@ -162,6 +167,7 @@ def test_held_does_not_wait_for_ever(
 # ---- down ----
 
 
+@pytest.mark.wall_clock
 def test_down_and_up(run: Run, locks: aioredlock_c.testing.Server) -> None:
     async def main() -> None:
         async with Redisson(None, key="x"):
@@ -186,6 +192,7 @@ def test_down_and_up(run: Run, locks: aioredlock_c.testing.Server) -> None:
     run(main)
 
 
+@pytest.mark.wall_clock
 def test_a_held_lock_outlives_an_outage(run: Run, locks: aioredlock_c.testing.Server) -> None:
     async def main() -> None:
         async with Redisson(None, key="y") as held:
@@ -202,6 +209,7 @@ def test_a_held_lock_outlives_an_outage(run: Run, locks: aioredlock_c.testing.Se
     run(main)
 
 
+@pytest.mark.wall_clock
 def test_time_passes(run: Run, locks: aioredlock_c.testing.Server) -> None:
     async def main() -> None:
         with at_once():

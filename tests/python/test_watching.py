@@ -62,6 +62,7 @@ def test_waits_and_holds(run: Run, any_server: Server, key: str, seen: Seen, kin
 
 
 @pytest.mark.parametrize("released", [True, False])
+@pytest.mark.wall_clock
 def test_a_loss_is_told_once(run: Run, any_server: Server, key: str, seen: Seen, released: bool) -> None:
     """By whoever finds it: the release, or a renewal before it."""
 
@@ -108,6 +109,7 @@ class Own(Lock):
         return await super().acquire(*arguments, **options)
 
 
+@pytest.mark.wall_clock
 def test_one_object_for_many_tasks(run: Run, any_server: Server, key: str, seen: Seen) -> None:
     async def main(client: Client) -> None:
         lock = Lock(client, key, timeout=0.3, renew=True)
@@ -191,6 +193,7 @@ def test_who_has_stopped_is_told_nothing_more(run: Run, any_server: Server, key:
     assert second.ends == [ONCE[0], ("hold", "deleted")]
 
 
+@pytest.mark.wall_clock
 def test_the_callback_runs_in_the_context_of_the_acquire(run: Run, any_server: Server, key: str) -> None:
     """So a span finds its parent; with threads, too."""
     request: contextvars.ContextVar[str] = contextvars.ContextVar("request", default="none")

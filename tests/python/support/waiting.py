@@ -9,6 +9,8 @@ from typing import Any, TypeVar
 
 import pytest
 
+from support.exclusion import assert_exclusive
+
 T = TypeVar("T")
 STEP = 0.005  # seconds between two looks
 
@@ -30,11 +32,12 @@ async def aeventually(predicate: Callable[[], object], timeout: float = 8.0, wha
 
 
 async def takes(least: float, most: float, action: Callable[[], Awaitable[T]]) -> T:
-    """The action's result; it takes so many seconds. A busy machine may be late, but not ten times."""
+    """Time a failing attempt to acquire a held lock. A busy machine may be late, but not ten times."""
     for _ in range(10):
         begin = time.monotonic()
         result = await action()
         took = time.monotonic() - begin
+        assert_exclusive(not result)
         assert took >= least
         if took <= most:
             return result
