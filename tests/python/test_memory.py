@@ -89,7 +89,8 @@ async def main():
     names = [f"redisson:{key}-busy-{number}" for number in range(TASKS)]
     await client.mset(dict.fromkeys(names, "another"))
     figures = []
-    for _ in range(rounds):
+    # The interpreter's caches may take some more rounds to fill.
+    while len(figures) < rounds or (len(figures) < 4 * rounds and figures[-1][0] - figures[-2][0] >= each / 20):
         await asyncio.gather(*(globals()[job](client, number) for number in range(TASKS)))
         for _ in range(200):  # asyncio forgets cancelled timers only once they are many
             asyncio.get_running_loop().call_later(60, int).cancel()
