@@ -1,0 +1,15 @@
+/* errors.h - error replies, kept by request number so that each lock raises the one about its own key. */
+#ifndef PYTHON_ERRORS_H
+#define PYTHON_ERRORS_H
+
+#include "python/objects.h"
+
+/* Keeps `error` (borrowed) as the reply to `request`. May run finalizers. Sets no exception: without memory
+ * the error is later reported without its text. */
+void errors_keep(struct session *session, uint32_t request, PyObject *error);
+
+/* The error reply behind the handle's latest event, borrowed, or NULL. Runs no Python code and sets no
+ * exception. */
+PyObject *errors_find(const struct session *session, const struct arl_handle *handle);
+
+#endif
