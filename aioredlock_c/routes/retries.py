@@ -28,6 +28,12 @@ class _Backoff(Protocol):
     def compute(self, failures: int) -> float: ...
 
 
+def retries_of(retry: object) -> int:
+    """Return how often a client library's `Retry` repeats a command, up to MAX_COUNTED_RETRIES."""
+    retries: float = getattr(retry, "_retries", 0)
+    return MAX_COUNTED_RETRIES if retries < 0 else int(min(retries, MAX_COUNTED_RETRIES))
+
+
 def time_of(retry: object) -> float:
     """Return the longest time, in seconds, that a client library's `Retry` waits over all its attempts."""
     retries: int = getattr(retry, "_retries", 0)
@@ -36,7 +42,7 @@ def time_of(retry: object) -> float:
         return math.inf
     if backoff is None:
         return 0.0
-    retries = min(retries, MAX_COUNTED_RETRIES)
+    retries = retries_of(retry)
     is_builtin = getattr(backoff.compute, "__module__", "") in ("redis.backoff", "valkey.backoff")
     if is_builtin and backoff.compute.__qualname__ in _JITTERED:
         factor = _JITTERED[backoff.compute.__qualname__]

@@ -68,7 +68,11 @@ void arl_check(const struct arl_engine *engine)
     assert(queues == engine->table.count);
     assert(count.waiting == engine->status.waiting && count.held == engine->status.held);
     assert(count.left == engine->left);
-    assert(engine->connected || arl_outbox_first(&engine->outbox) == NULL);
+    assert(engine->connected || arl_outbox_first(&engine->outbox, ARL_NEVER) == NULL);
+    uint32_t in_flight = 0;
+    ARL_EACH (const struct arl_request, request, &engine->outbox.unanswered)
+        in_flight += request->weight;
+    assert(in_flight == engine->outbox.window.in_flight);
     assert(engine->connected || arl_outbox_oldest(&engine->outbox) == NULL);
 }
 

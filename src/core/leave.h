@@ -11,6 +11,9 @@
  * NULL where the server knows nothing of it. */
 struct arl_token *arl_leave(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
+/* The same after an error reply has ended all waiters: within the retry budget. */
+void arl_leave_after_error(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
+
 /* The wait queue forgets its token, which K keeps until it expires. */
 void arl_leave_alone(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
@@ -18,9 +21,13 @@ void arl_leave_alone(struct arl_engine *engine, struct arl_waitq *queue, arl_ns 
  * answer. */
 void arl_leave_open(struct arl_token *token, arl_ns opening, arl_ns now);
 
-/* `releaser` gets the answer; without one it ends when its patience does, or after `life` (ns), when K must have expired. */
+/* `releaser` gets the answer. Without one it ends when K must have expired, when the client would give up, or
+ * when the release is deferred: whichever is first. */
 void arl_leave_report_to(struct arl_engine *engine, struct arl_token *token, struct arl_handle *releaser,
-                         arl_ns life, arl_ns now);
+                         arl_ns now);
+
+/* The timer of a handle that waits for its release fired. */
+void arl_leave_releaser_due(struct arl_engine *engine, struct arl_handle *releaser, arl_ns now);
 
 /* Sends what is due, frees what is done. */
 void arl_leave_step(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);

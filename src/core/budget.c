@@ -1,0 +1,39 @@
+#include "budget.h"
+
+#define RETRY_BURST 8
+#define RETRY_INTERVAL (200 * ARL_MS)
+/* Without error replies the pace doubles so often, so that the backlog of a long outage does not last for hours. */
+#define PACE_DOUBLES_AFTER (5 * ARL_SECOND)
+#define MAX_DOUBLINGS 8
+
+void arl_budget_init(struct arl_budget *budget, arl_ns now)
+{
+    *budget = (struct arl_budget){.next_at = now - RETRY_BURST * RETRY_INTERVAL, .error_at = now};
+}
+
+arl_ns arl_budget_ready_at(const struct arl_budget *budget)
+{
+    return budget->earned > 0 ? 0 : budget->next_at;
+}
+
+void arl_budget_spend(struct arl_budget *budget, arl_ns now)
+{
+    if (budget->earned > 0) {
+        budget->earned--;
+        return;
+    }
+    arl_ns doublings = arl_ns_max(now - budget->error_at, 0) / PACE_DOUBLES_AFTER;
+    arl_ns interval = RETRY_INTERVAL >> arl_ns_min(doublings, MAX_DOUBLINGS);
+    budget->next_at = arl_ns_max(budget->next_at, now - (RETRY_BURST - 1) * interval) + interval;
+}
+
+void arl_budget_earn(struct arl_budget *budget, uint32_t retries)
+{
+    budget->earned += retries;
+}
+
+void arl_budget_error(struct arl_budget *budget, arl_ns now)
+{
+    budget->earned = 0;
+    budget->error_at = now;
+}
