@@ -1,4 +1,4 @@
-/* core.h - the core that a process runs: today's, or that of commit 0649f82. Each is compiled with its own headers, and
+/* core.h - the core that a process runs: today's, or that of an earlier release. Each is compiled with its own headers, and
  * core.c once with each of them, so no other file depends on where either keeps what. */
 #ifndef SIM_CORE_H
 #define SIM_CORE_H
@@ -9,7 +9,7 @@
 /* clang-format off */
 #define CORE_FUNCTIONS(F) \
     F(new) F(del) F(close) F(acquire) F(confirm) F(remaining) F(release) F(extend) F(drop) F(state) F(token) \
-    F(connected) F(disconnected) F(awaited) F(reply) F(redirect) F(push) F(tick) F(next) \
+    F(connected) F(disconnected) F(awaited) F(reply) F(push) F(tick) F(next) \
     F(overdue) F(renewed)
 /* clang-format on */
 
@@ -18,9 +18,11 @@ struct core {
     CORE_FUNCTIONS(F)
 #undef F
     /* As arl_set_client and arl_unreachable have it; `failures`: so many dials in a row have failed now. */
-    void (*set_client)(struct arl_engine *engine, arl_ns reply_timeout, arl_ns dial, arl_ns patience,
-                       bool repeats);
+    void (*set_client)(struct arl_engine *engine, arl_ns reply_timeout, arl_ns dial, arl_ns backoff,
+                       uint32_t retries, bool repeats);
     void (*unreachable)(struct arl_engine *engine, bool final, int failures, arl_ns since, arl_ns now);
+    void (*redirect)(struct arl_engine *engine, struct arl_command *out, arl_ns now);
+    bool oldest; /* of commit 0649f82: no heartbeat keys, and long pauses after errors */
 
     /* For the judges, who look without changing anything: */
 
@@ -37,6 +39,10 @@ struct core {
     int contract[10];
 };
 
-extern const struct core core_today, core_former;
+extern const struct core core_today;
+
+/* Of commits 0649f82 and 6e18bed; all NULL in a build without the git history. */
+#define CORE_RELEASES 2
+extern const struct core *const core_releases[CORE_RELEASES];
 
 #endif

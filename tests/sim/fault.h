@@ -21,6 +21,8 @@ enum fault_kind {
     FAULT_SLOW_DIALS,   /* a connection is cut, and the next ones take long to make */
     FAULT_MUTE,         /* .. and the next ones are made, but serve nobody */
     FAULT_REFUSE,       /* the server answers everything with an error for a while */
+    FAULT_RATE_LIMIT,   /* .. everything beyond a few commands a second */
+    FAULT_SLOW_LINK,    /* a process's commands pass one after the other, slowly */
     FAULT_FORGET,       /* the server forgets its scripts */
     FAULT_ERROR,        /* a command is answered by an error */
     FAULT_SCRIPT_FAILS, /* a script ends in the middle; what it has written stays */

@@ -126,13 +126,14 @@ void judge_remaining(struct sim *sim, const struct task *task, arl_ns left, arl_
                   task->index, (long long)left, (long long)(believed_until - now));
 }
 
-/* Who wants one immediate answer waits for that, or for one dial. Judged where the loop ran all the time. */
+/* Who wants one immediate answer waits for that, or for one dial, after the latest reply. Judged where the loop ran all the time. */
 static bool is_too_late(const struct sim *sim, const struct task *task)
 {
     arl_ns most = sim->plan.reply_timeout * 11 / 10 + sim->plan.dial_timeout + 2 * sim->plan.delay;
     return task->process->core == &core_today && task->want.limit == ARL_ONCE &&
            process_still_until(task->process) < task->asked_at &&
-           sim->now - task->asked_at > (most + 2 * ARL_EARLY) * 102 / 100;
+           sim->now - arl_ns_max(task->asked_at, task->process->replied_at) >
+               (most + 2 * ARL_EARLY) * 102 / 100;
 }
 
 /* A waiter ends for what has failed since it came: at once where no waiting can cure that, else when its own time is up. */
@@ -144,7 +145,7 @@ static bool may_end(const struct sim *sim, const struct task *task, enum arl_cau
         return true;
     bool away = cause == ARL_UNREACHABLE || cause == ARL_SERVER_ERROR || cause == ARL_MOVED;
     arl_ns for_good = cause == ARL_UNREACHABLE ? process->final_since : process->refused_at;
-    if (away && (for_good >= task->asked_at || process->core == &core_former))
+    if (away && (for_good >= task->asked_at || process->core->oldest))
         return true;
     switch (task->want.limit) {
     case ARL_UNLIMITED:
@@ -152,7 +153,9 @@ static bool may_end(const struct sim *sim, const struct task *task, enum arl_cau
     case ARL_PATIENCE:
         return waited >= task->want.patience;
     case ARL_TRIES:
-        return waited >= (away ? sim->plan.patience : cause == ARL_NO_ANSWER ? sim->plan.reply_timeout : 0);
+        if (cause == ARL_NO_ANSWER) /* also while it reconnects after a timeout */
+            return waited >= arl_ns_min(sim->plan.reply_timeout, sim->plan.dial_timeout + sim->plan.patience);
+        return waited >= (away ? sim->plan.patience : 0);
     case ARL_ONCE:
         return !is_too_late(sim, task);
     }

@@ -78,9 +78,13 @@ int main(int count, char **words)
         .first = 1, .count = 1000, .seconds = 1e9, .jobs = 1, .judges = ~0u, .safe = true, .unsafe = true};
     if (read_options(&options, count, words) != 0)
         return 2;
-    if (memcmp(core_today.contract, core_former.contract, sizeof(core_today.contract)) != 0) {
-        fputs("arl.h has changed what it passes: core.c must translate for the core of 0649f82\n", stderr);
-        return 2;
+    if (core_releases[0] == NULL)
+        puts("The comparison with earlier releases is skipped: it needs the git history.");
+    for (int i = 0; i < CORE_RELEASES && core_releases[i] != NULL; i++) {
+        if (memcmp(core_today.contract, core_releases[i]->contract, sizeof(core_today.contract)) != 0) {
+            fputs("arl.h has changed what it passes: core.c must translate for the earlier cores\n", stderr);
+            return 2;
+        }
     }
     if (options.trace)
         options.jobs = 1;

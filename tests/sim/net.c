@@ -49,6 +49,8 @@ static void travel(struct sim *sim, struct conn *conn, struct message *message, 
     arl_ns delay =
         sim->ending ? dice_between(&sim->dice, 0, sim->plan.ttl / 100) : plan_delay(&sim->plan, &sim->dice);
     arl_ns at = conn->relays ? sim->now + delay : arl_ns_max(sim->now + delay, conn->last[lane]);
+    if (lane == LANE_COMMANDS && conn->process != NULL && conn->process->slow_link_until > sim->now)
+        at = arl_ns_max(at, conn->last[lane]) + conn->process->transfer_time;
     conn->last[lane] = at;
     message->arrives_at = conn->silent ? ARL_NEVER : at;
     message->alarm.ring = lane == LANE_COMMANDS ? ring_command : ring_answer;

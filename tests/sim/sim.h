@@ -33,6 +33,10 @@ struct sim {
     arl_ns refuses_until;     /* ns: until then it answers everything with .. */
     arl_ns refused_until;     /* ns: until then somebody may still pause for that */
     enum arl_outcome refusal; /* .. this error */
+    int rate_limit;           /* .. except so many commands in each second, .. */
+    int admitted;             /* .. of which so many came .. */
+    arl_ns admitted_in;       /* .. in this second */
+    char key_names[KEYS_MAX][KEY_LENGTH_MAX + 1]; /* "k0", "k1", .., padded to the plan's length */
     struct net net;
     struct process processes[PROCESSES_MAX];
     struct poller pollers[POLLERS_MAX];

@@ -82,8 +82,8 @@ static void report(struct sim *sim, struct process *process, const struct messag
     id[6] = (uint8_t)((id[6] & 0x0F) | (message->command.serves ? 0x80 : 0x40));
     id[8] = 0x80 | (id[8] & 0x3F);
     const struct arl_command command = {.verb = ARL_RENEW,
-                                        .key = task_key_name(message->command.key),
-                                        .key_length = 2,
+                                        .key = sim->key_names[message->command.key],
+                                        .key_length = sim->plan.key_length,
                                         .token = id,
                                         .ttl = message->command.ttl,
                                         .sent_at = message->local_at};

@@ -33,9 +33,6 @@ struct task {
     struct arl_want want;
 };
 
-/* "k0", "k1", .. */
-const char *task_key_name(int key);
-
 void task_start(struct sim *sim, struct process *process, struct task *task, int index);
 
 /* Its process is gone, and the handle with it. */
