@@ -17,7 +17,7 @@ Make = Callable[[str], Any]  # key -> an asynchronous context manager, one for e
 async def opened(kind: str, url: str, warm: int = 1, **arguments: Any) -> AsyncIterator[Make]:
     """A maker of locks of `kind` for the time of the block, its connections (`warm` of them) open already.
 
-    Kinds: `ours`; `redis-py`, its asyncio Lock; `aioredlock-py`, its commands on its schedule;
+    Kinds: `ours`, a Redisson; `our Lock`; `redis-py`, its asyncio Lock; `aioredlock-py`, its commands on its schedule;
     `python-redis-lock`, which blocks its loop:
     for a process of one task. `arguments` are for `ours`.
     """
@@ -52,6 +52,10 @@ def _maker(kind: str, client: Any, url: str, arguments: dict[str, Any]) -> Make:
         from aioredlock_c import Redisson
 
         return lambda key: Redisson(client, key=key, ex=EX, **arguments)
+    if kind == "our Lock":
+        from aioredlock_c import Lock
+
+        return lambda key: Lock(client, f"redisson:{key}", timeout=EX)
     if kind == "redis-py":
         return lambda key: client.lock(f"redisson:{key}", timeout=EX)
     if kind == "python-redis-lock":

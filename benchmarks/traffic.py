@@ -5,7 +5,8 @@ leave, and pause for `pause` seconds. When it is ready it prints `ready`; the ne
 moment to start, on the clock that all processes of the machine share (CLOCK_MONOTONIC). It ends `seconds`
 later or on SIGTERM, and prints its log as JSON: each hold as [entered, left, asked, key], the lock being
 held between the first two, and how many tries came to nothing. With `announce` it prints `held <moment>` when it
-first holds the lock. Other arguments are for the lock (benchmarks.locks).
+first holds the lock. `jitter` is the fraction by which holds and pauses vary. With several `keys` the same traffic
+runs on each, which gives more samples. Other arguments are for the lock (benchmarks.locks).
 """
 
 from __future__ import annotations
@@ -30,6 +31,8 @@ async def contend(
     pause: float,
     seconds: float,
     announce: bool = False,
+    jitter: float = 0.0,
+    keys: int = 1,
     **arguments: Any,
 ) -> dict[str, Any]:
     """Runs the traffic; gives the log."""
@@ -38,6 +41,9 @@ async def contend(
     over = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGTERM, over.set)
+
+    def about(duration: float) -> float:
+        return duration * random.uniform(1 - jitter, 1 + jitter)
 
     async def user(make: locks.Make, end: float, key: str) -> None:
         nonlocal gave_up
@@ -51,15 +57,16 @@ async def contend(
                 entered = time.monotonic()
                 if announce and not log:
                     print("held", entered, flush=True)
-                await asyncio.sleep(hold)
+                await asyncio.sleep(about(hold))
                 log.append((entered, time.monotonic(), asked, key))
-            await asyncio.sleep(pause)
+            await asyncio.sleep(about(pause))
 
     async with locks.opened(kind, url, warm=min(tasks, 4), **arguments) as make:
         print("ready", flush=True)
         start = float(await loop.run_in_executor(None, sys.stdin.readline))
         await asyncio.sleep(start - time.monotonic())
-        crowd = [asyncio.create_task(user(make, start + seconds, key)) for _ in range(tasks)]
+        names = [f"{key}-{number}" for number in range(keys)]
+        crowd = [asyncio.create_task(user(make, start + seconds, name)) for name in names * tasks]
         await asyncio.gather(*crowd)
     return {"log": log, "gave_up": gave_up}
 

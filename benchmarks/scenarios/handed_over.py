@@ -11,7 +11,10 @@ from benchmarks.bench import ROOT, Bench, Check, Row
 from benchmarks.stats import Spread, ratios
 
 TITLE = "4 processes on one key, each holds it 30 ms and pauses 60"
-TARGET = "p99 <= 8 ms; to python-redis-lock: p50 <= 0.45 x, p99 <= 1 x without pollers, held >= 0.99 x"
+TARGET = (
+    "p99 <= 8 ms; to python-redis-lock: p50 <= 0.45 x, held >= 0.98 x; "
+    "without pollers p99 <= 1 x, held >= 0.99 x"
+)
 
 SECONDS = 6.0
 PICTURE = ROOT / "docs" / "_static" / "handed-over.svg"
@@ -63,7 +66,7 @@ def run(bench: Bench) -> Row:
                     shown[name] = [timeline.cut(member.log, middle) for member in made.group]
     row.checks = [
         Check("free although wanted, p99", values(found, "aioredlock_c", FREE_P99), 8.0, unit="ms"),
-        *compared(found, "aioredlock_c", {FREE_P50: 0.45}),
+        *compared(found, "aioredlock_c", {FREE_P50: 0.45, HELD: 0.98}),
         *compared(found, "without pollers", {FREE_P50: 0.45, FREE_P99: 1.0, HELD: 0.99, WAIT: 1.1}),
         Check(JAIN, values(found, "aioredlock_c", JAIN), 0.99, unit="", at_least=True),
         Check(OVERLAPS, values(found, "aioredlock_c", OVERLAPS), 0, unit=""),

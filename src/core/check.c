@@ -12,13 +12,14 @@ struct count {
 
 static void check_waiters(const struct arl_waitq *queue, struct count *count)
 {
-    uint32_t once = 0;
+    uint32_t waiting = 0, once = 0;
     ARL_EACH (const struct arl_handle, handle, &queue->waiters) {
         assert(handle->state == ARL_WAITING && handle->queue == queue);
         once += handle->limit == ARL_ONCE;
-        count->waiting++;
+        waiting++;
     }
-    assert(once == queue->once);
+    assert(waiting == queue->waiting && once == queue->once);
+    count->waiting += waiting;
 }
 
 static void check_holder(const struct arl_waitq *queue)

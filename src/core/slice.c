@@ -2,13 +2,16 @@
 
 #define FIRST (50 * ARL_MS)
 #define LAST (800 * ARL_MS)
-#define OPENING_SHORTEST (4 * ARL_MS) /* timers are late by 3 ms more */
+#define OPENING_SHORTEST (4 * ARL_MS)
 #define OPENING_LONGEST (100 * ARL_MS)
-#define OPENING_SHARE 25 /* one part in so many */
+#define OPENING_SHARE 25             /* one part in so many */
+#define OPENING_OVERRUN (3 * ARL_MS) /* ARL_EARLY, and the resolution of the loop's timers */
+#define ASSUMED_HOLDS 4              /* of a slice, before the first one */
+#define MAX_POLLERS 5
 
 void arl_slice_init(struct arl_slice *slice)
 {
-    *slice = (struct arl_slice){.length = FIRST};
+    *slice = (struct arl_slice){.length = FIRST, .holds = ASSUMED_HOLDS};
 }
 
 void arl_slice_begin(struct arl_slice *slice, arl_ns now)
@@ -17,12 +20,17 @@ void arl_slice_begin(struct arl_slice *slice, arl_ns now)
         slice->length = arl_ns_min(slice->length / 10 * 13, LAST);
     slice->paused = false;
     slice->began_at = now;
+    slice->holds = 1;
+}
+
+void arl_slice_handed_off(struct arl_slice *slice)
+{
+    slice->holds += slice->holds < UINT32_MAX;
 }
 
 void arl_slice_refused(struct arl_slice *slice)
 {
-    arl_slice_init(slice);
-    slice->waited = true;
+    *slice = (struct arl_slice){.length = FIRST, .holds = slice->holds, .waited = true};
 }
 
 bool arl_slice_is_over(const struct arl_slice *slice, arl_ns now)
@@ -30,9 +38,17 @@ bool arl_slice_is_over(const struct arl_slice *slice, arl_ns now)
     return now - slice->began_at >= slice->length;
 }
 
-arl_ns arl_slice_opening(const struct arl_slice *slice, struct arl_random *random, arl_ns now)
+int arl_slice_pollers(const struct arl_slice *slice, uint32_t waiters)
+{
+    uint32_t slices = waiters / slice->holds;
+    return slices < 1 ? 1 : slices > MAX_POLLERS ? MAX_POLLERS : (int)slices;
+}
+
+arl_ns arl_slice_opening(const struct arl_slice *slice, bool backlog, struct arl_random *random, arl_ns now)
 {
     arl_ns share = (now - slice->began_at) / OPENING_SHARE;
     arl_ns opening = arl_ns_min(arl_ns_max(share, OPENING_SHORTEST), OPENING_LONGEST);
-    return arl_random_between(random, 0, opening - 1) < share ? opening : 0;
+    /* With a backlog K never falls free by itself, so pollers get the overrun on top of their share. */
+    arl_ns charged = backlog ? opening : opening + OPENING_OVERRUN;
+    return arl_random_between(random, 0, charged - 1) < share ? opening : 0;
 }

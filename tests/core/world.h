@@ -21,9 +21,9 @@ struct world {
     arl_ns now; /* ns; 0 ms of a trace is world_open */
     int tokens;
     bool no_entropy;
-    long blocks;                    /* of memory that are out */
-    long fail_after;                /* so many allocations succeed, then all fail; -1: never */
-    struct arl_handle *handles[16]; /* those that were not dropped */
+    long blocks;                     /* of memory that are out */
+    long fail_after;                 /* so many allocations succeed, then all fail; -1: never */
+    struct arl_handle *handles[256]; /* those that were not dropped */
     char trace[16384];
     size_t length;
 };
