@@ -1,10 +1,10 @@
 /* The methods of Session: what its connection, session.py, the loop and the standby thread call. _core.pyi has their types. */
-#include <string.h>
-
 #include "python/dispatch.h"
 #include "python/events.h"
 #include "python/link.h"
 #include "python/session.h"
+
+#include <string.h>
 
 /* ---- called by the transport, as asyncio.BufferedProtocol has them ---- */
 

@@ -24,6 +24,7 @@ def demo(*arguments: str) -> "subprocess.CompletedProcess[str]":
     return subprocess.run([*COMMAND, *arguments], capture_output=True, text=True, timeout=120)
 
 
+@pytest.mark.mutual_exclusion
 def test_counts_are_exact_and_both_locks_are_told(tmp_path: Path) -> None:
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     run = subprocess.run(

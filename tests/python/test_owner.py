@@ -129,11 +129,12 @@ def test_a_label_that_cannot_be(label: str) -> None:
         ("localhost:{port}", "--url: "),
     ],
 )
-def test_a_url_that_leads_nowhere_is_one_line_without_the_password(url: str, said: str) -> None:
+def test_a_url_that_leads_nowhere_is_one_line_without_the_password(url: str, said: str, capsys) -> None:
     port = free_port()
     with pytest.raises(SystemExit) as ended:
         command(["who", "nightly", "--url", url.format(port=port)])
-    text = str(ended.value.code)
+    assert ended.value.code == 2
+    text = capsys.readouterr().err
     assert text.startswith(said.format(port=port))
     assert len(text.splitlines()) == 1
     assert "sesame" not in text

@@ -21,6 +21,7 @@ def watched() -> Iterator[Watched]:
         yield found
 
 
+@pytest.mark.wall_clock
 def test_a_held_lock_moves_in_a_failover(watched: Watched) -> None:
     client = Sentinel(watched.addresses, socket_timeout=1).master_for(NAME)
     with Lock(client, "moves") as lock:

@@ -61,6 +61,7 @@ def secure(any_server: Server, tmp_path: Path) -> Iterator[Secure]:
 
 @each_library
 @pytest.mark.parametrize("way", ["by_arguments", "by_url"])
+@pytest.mark.wall_clock
 def test_a_lock_over_tls(
     run: Run, any_server: Server, secure: Secure, key: str, library: str, way: str
 ) -> None:
@@ -79,6 +80,7 @@ def test_a_lock_over_tls(
 
 @each_library
 @pytest.mark.parametrize("way", ["by_arguments", "by_url"])
+@pytest.mark.wall_clock
 def test_a_wrong_host_name_is_refused_at_once(
     run: Run, secure: Secure, key: str, library: str, way: str
 ) -> None:
@@ -145,6 +147,7 @@ def test_no_tls_where_the_client_wants_it(run: Run, any_server: Server, secure: 
     run(main)
 
 
+@pytest.mark.wall_clock
 def test_many_locks_in_one_write(run: Run, any_server: Server, secure: Secure, key: str) -> None:
     async def main() -> None:
         client = secure.by_arguments("redis")
@@ -159,6 +162,7 @@ def test_many_locks_in_one_write(run: Run, any_server: Server, secure: Secure, k
 
 
 @pytest.mark.parametrize("fin", [False, True], ids=["rst", "fin"])
+@pytest.mark.wall_clock
 def test_cut_and_dialled_again(run: Run, any_server: Server, secure: Secure, key: str, fin: bool) -> None:
     async def main() -> None:
         client = secure.by_arguments("redis")
@@ -175,6 +179,7 @@ def test_cut_and_dialled_again(run: Run, any_server: Server, secure: Secure, key
     run(main)
 
 
+@pytest.mark.wall_clock
 def test_a_silent_peer_ends_with_an_error(run: Run, secure: Secure, key: str) -> None:
     async def main() -> None:
         errors = errors_of("redis")
@@ -223,6 +228,7 @@ with proxy:
 
 
 @pytest.mark.parametrize("held", ["idle", "held", "silent"])
+@pytest.mark.wall_clock
 def test_the_end_of_the_loop_leaves_nothing_open(
     any_server: Server, key: str, loop_kind: str, tmp_path: Path, held: str
 ) -> None:
@@ -232,6 +238,7 @@ def test_the_end_of_the_loop_leaves_nothing_open(
     assert value_of(any_server, key) is None
 
 
+@pytest.mark.wall_clock
 def test_a_blocked_loop_keeps_its_lock(run: Run, any_server: Server, secure: Secure, key: str) -> None:
     async def main() -> None:
         client = secure.by_arguments("redis")
