@@ -16,8 +16,9 @@ from support.clients import Client, client_of, close_client, free, held_by_anoth
 from support.programs import run_program
 from support.servers import Server
 from support.tls import NAME, relay
+from support.waiting import aeventually
 
-from aioredlock_c import Lock, Redisson
+from aioredlock_c import Lock, Redisson, stats
 
 
 class NestableLoop(asyncio.SelectorEventLoop):
@@ -198,3 +199,13 @@ def test_a_finalizer_of_a_carried_object_may_use_the_lock(run: Run, any_server: 
         await take_and_leave(redis, key)
 
     run(main, any_server)
+
+
+@pytest.mark.wall_clock
+def test_a_nested_run_right_after_the_grant_renews(any_server, key):
+    async def main():
+        async with client_of(any_server, socket_timeout=30) as client:
+            async with Redisson(client, key, ex=1.5, stall_limit=0):
+                run_nested(aeventually(lambda: stats(client)["renewals"] > 0))
+
+    run_nestable(main())
