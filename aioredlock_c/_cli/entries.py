@@ -94,10 +94,11 @@ def _kind_of_ours(entry: Entry, age: int) -> Kind:
     # One random UUID in 2,900 looks recent. A listing can meet millions, so this never reveals a bare UUID.
     recent = -MAX_CLOCK_LEAD <= age <= MAX_RECENT_AGE
     marks = sum((entry.serves_queue, named, labelled, connected, bool(entry.waiting)))
-    if marks >= 2 or (recent and (labelled or connected)):
+    is_our_token = marks >= 2 or (recent and (labelled or connected))
+    if entry.ttl_ms < 0:  # locks always write this format with an expiry; a record may hold a copy of a token
+        return Kind.POSSIBLE if named or is_our_token else Kind.CUSTOM
+    if is_our_token:
         return Kind.CERTAIN
-    if entry.ttl_ms < 0:  # locks always write this format with an expiry
-        return Kind.POSSIBLE if named else Kind.CUSTOM
     return Kind.RECOGNIZED if entry.serves_queue or named or recent else Kind.POSSIBLE
 
 

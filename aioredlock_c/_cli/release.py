@@ -52,7 +52,7 @@ def _with_token(found: Candidates, token: bytes) -> list[Entry]:
 
 def _list_candidates(name: str, found: Candidates) -> None:
     note(
-        f"Nothing was deleted: '{name}' is ambiguous. To release a candidate, name its exact key, with the same --url:"
+        f"Nothing was deleted: '{name}' is ambiguous. If a candidate is a lock, run its command with the same --url:"
     )
     for entry in found.entries:
         if entry.kind > Kind.DATA:

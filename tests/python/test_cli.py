@@ -134,6 +134,12 @@ def test_two_locks_of_one_name_are_ambiguous(cli: Cli, db: Any, other: str) -> N
     assert db.keys() == [other]
 
 
+def test_a_record_with_a_copy_of_a_token_is_kept(cli: Cli, db: Any) -> None:
+    db.set("account:7", f"{token()}:web-3:4711:billing")
+    assert cli("release", "account:7", "--force").status == 2
+    assert db.exists("account:7")
+
+
 def test_dry_run_and_release_of_every_format(cli: Cli, db: Any) -> None:
     formats = [
         ("redisson:job", plain_uuid()),
