@@ -5,6 +5,7 @@
 /* Without error replies the pace doubles so often, so that the backlog of a long outage does not last for hours. */
 #define PACE_DOUBLES_AFTER (5 * ARL_SECOND)
 #define MAX_DOUBLINGS 8
+#define SUCCESSES_PER_RETRY 5
 
 void arl_budget_init(struct arl_budget *budget, arl_ns now)
 {
@@ -30,6 +31,11 @@ void arl_budget_spend(struct arl_budget *budget, arl_ns now)
 void arl_budget_earn(struct arl_budget *budget, uint32_t retries)
 {
     budget->earned += retries;
+}
+
+void arl_budget_success(struct arl_budget *budget)
+{
+    budget->earned += ++budget->successes % SUCCESSES_PER_RETRY == 0;
 }
 
 void arl_budget_error(struct arl_budget *budget, arl_ns now)

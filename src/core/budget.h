@@ -8,9 +8,10 @@
 #include "arl.h"
 
 struct arl_budget {
-    arl_ns next_at;  /* ns: when the pace allows the next retry */
-    arl_ns error_at; /* ns: the latest error reply to any command */
-    uint32_t earned; /* retries allowed beyond the pace, until the next error reply */
+    arl_ns next_at;     /* ns: when the pace allows the next retry */
+    arl_ns error_at;    /* ns: the latest error reply to any command */
+    uint32_t successes; /* of other commands */
+    uint32_t earned;    /* retries allowed beyond the pace, until the next error reply */
 };
 
 /* The full budget of a new connection. */
@@ -23,6 +24,9 @@ arl_ns arl_budget_ready_at(const struct arl_budget *budget);
 void arl_budget_spend(struct arl_budget *budget, arl_ns now);
 
 void arl_budget_earn(struct arl_budget *budget, uint32_t retries);
+
+/* A command other than a release succeeded: a share of that traffic may be retries. */
+void arl_budget_success(struct arl_budget *budget);
 
 /* Any command got an error reply. */
 void arl_budget_error(struct arl_budget *budget, arl_ns now);

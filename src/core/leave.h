@@ -29,6 +29,9 @@ void arl_leave_report_to(struct arl_engine *engine, struct arl_token *token, str
 /* The timer of a handle that waits for its release fired. */
 void arl_leave_releaser_due(struct arl_engine *engine, struct arl_handle *releaser, arl_ns now);
 
+/* K holds a newer token, so none of the failed attempts before it: those need no release. */
+void arl_leave_drop_precautions(struct arl_waitq *queue, arl_ns now);
+
 /* Sends what is due, frees what is done. */
 void arl_leave_step(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 

@@ -5,14 +5,14 @@
 #define BYTES_PER_WEIGHT 100
 #define MIN_WINDOW 128 /* about the initial congestion window of TCP */
 #define MAX_GROWTH 1000000
-#define MAX_QUEUEING_DELAY (50 * ARL_MS)
-/* If every reply is late for so long, the route itself may have become longer. */
+/* As generous as the leases allow, because a busy event loop delays replies just as a slow link does. */
+#define QUEUEING_SHARE 20 /* one part in so many of the shortest lease */
+#define MAX_QUEUEING_DELAY (500 * ARL_MS)
+/* After so long without a timely reply, or without a burst, the route may have changed. */
 #define REMEASURE_AFTER (2 * ARL_SECOND)
 
 uint8_t arl_window_weight(enum arl_verb verb, size_t key_length)
 {
-    if (verb == ARL_RENEW)
-        return 0;
     size_t keys = arl_kinds[verb].script == ARL_JOIN ? 2 : 1;
     size_t weight = keys + keys * key_length / BYTES_PER_WEIGHT;
     return weight < UINT8_MAX ? (uint8_t)weight : UINT8_MAX;
@@ -23,27 +23,34 @@ bool arl_window_is_open(const struct arl_window *window)
     return !window->draining && window->in_flight < MIN_WINDOW + window->growth;
 }
 
-void arl_window_sent(struct arl_window *window, uint8_t weight)
+void arl_window_sent(struct arl_window *window, uint8_t weight, arl_ns now)
 {
+    if (window->in_flight < MIN_WINDOW && now - window->needed_at > REMEASURE_AFTER)
+        window->growth = 0;
     window->in_flight += weight;
 }
 
-void arl_window_replied(struct arl_window *window, uint8_t weight, arl_ns sent_at, bool backlog, arl_ns now)
+void arl_window_replied(struct arl_window *window, uint8_t weight, arl_ns sent_at, bool backlog, arl_ns ttl,
+                        arl_ns now)
 {
     arl_ns round_trip = arl_ns_max(now - sent_at, 1);
     if (weight == 0)
         return;
+    if (window->in_flight >= MIN_WINDOW)
+        window->needed_at = now;
     window->in_flight -= weight;
     if (window->round_trip == 0 || round_trip < window->round_trip)
         window->round_trip = round_trip;
-    if (round_trip <= window->round_trip + MAX_QUEUEING_DELAY) {
+    if (round_trip <= window->round_trip + arl_ns_min(ttl / QUEUEING_SHARE, MAX_QUEUEING_DELAY)) {
         window->timely_at = now;
         if (backlog && window->growth < MAX_GROWTH)
-            window->growth += 2u * weight; /* it triples with each round trip */
+            window->growth += 3u * weight; /* it quadruples with each round trip */
     } else {
         window->growth -= weight < window->growth ? weight : window->growth;
         window->draining |= backlog && now - window->timely_at > REMEASURE_AFTER;
     }
-    if (window->in_flight == 0 && (window->draining || !backlog))
-        *window = (struct arl_window){0};
+    if (window->in_flight == 0 && (window->draining || !backlog)) {
+        window->round_trip = 0;
+        window->draining = false;
+    }
 }

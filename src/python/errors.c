@@ -1,6 +1,7 @@
 #include "python/errors.h"
 
 #define MIN_ERRORS_KEPT 16
+#define PRUNE_INTERVAL ARL_SECOND
 
 static PyObject *get(PyObject *errors, uint32_t request)
 {
@@ -58,6 +59,14 @@ void errors_keep(struct session *s, uint32_t request, PyObject *error)
         prune(s);
     if (s->errors != NULL)
         set(s->errors, request, error);
+}
+
+void errors_expire(struct session *s, arl_ns now)
+{
+    if (s->errors == NULL || PyDict_GET_SIZE(s->errors) == 0 || (s->wanted && now < s->errors_expire_at))
+        return;
+    s->errors_expire_at = now + PRUNE_INTERVAL;
+    prune(s);
 }
 
 PyObject *errors_find(const struct session *s, const struct arl_handle *handle)

@@ -12,4 +12,8 @@ void errors_keep(struct session *session, uint32_t request, PyObject *error);
  * exception. */
 PyObject *errors_find(const struct session *session, const struct arl_handle *handle);
 
+/* Discards, now and then, the replies that no lock can raise any more: a relay's exceptions keep the
+ * application's frames alive. May run finalizers. */
+void errors_expire(struct session *session, arl_ns now);
+
 #endif

@@ -20,6 +20,7 @@ static void burst(int count, enum arl_limit limit)
     char key[16];
     want.key = key;
     want.limit = limit;
+    want.patience = 100 * ARL_MS;
     want.ttl = 3600 * ARL_SECOND;
     for (int i = 0; i < count; i++) {
         want.key_length = (size_t)snprintf(key, sizeof(key), "%d", i);
@@ -186,6 +187,99 @@ static void deferred_release_is_sent_when_the_server_is_back(void **state)
     world_close(&world);
 }
 
+/* As with redis-py, a wait timeout does not cut off the first attempt. */
+static void timed_waiter_behind_a_burst_gets_one_attempt(void **state)
+{
+    (void)state;
+    open_with_client(POLLING, 0);
+    burst(4, ARL_PATIENCE);
+    for (int i = 0; i < 3; i++) {
+        world_run(&world, 80);
+        world_answer(&world, i < 2);
+    }
+    world_run(&world, 200);
+    world_expect(&world,
+                 "80 B granted; 160 B granted; 240 B gave up; 342 B no answer; 342 RELEASE t4 3600000 whole");
+    world_close(&world);
+}
+
+/* Replies are late because the loop is busy, but by little compared with the lease. */
+static void busy_loop_does_not_close_the_window(void **state)
+{
+    (void)state;
+    world_open(&world, POLLING);
+    burst(250, ARL_UNLIMITED);
+    world_answer(&world, 1);
+    world_run(&world, 200);
+    for (int i = 1; i < 40; i++)
+        world_answer(&world, 1);
+    assert_int_equal(unanswered(), 210);
+    world_close(&world);
+}
+
+/* Rule 6: the owner waits only for a moment after closing. */
+static void closing_writes_every_release(void **state)
+{
+    (void)state;
+    for (int refused = 0; refused < 2; refused++) {
+        world_open(&world, LISTENER);
+        burst(100, ARL_UNLIMITED);
+        for (int i = 0; i < 100; i++)
+            refused ? world_error(&world, ARL_UNSURE) : world_answer(&world, 1);
+        arl_close(world.engine, world.now);
+        assert_int_equal(unanswered(), 100);
+        world_close(&world);
+    }
+}
+
+/* Rule 5. */
+static void extension_waits_only_until_the_lease_needs_it(void **state)
+{
+    (void)state;
+    const struct arl_want want = world_want();
+    world_open(&world, POLLING);
+    struct arl_handle *a = world_hold(&world, &want, "A");
+    burst(200, ARL_UNLIMITED);
+    assert_int_equal(arl_extend(world.engine, a, 60 * ARL_SECOND, world.now), 0);
+    world_run(&world, 3400);
+    world_expect(&world, "3233 RENEW t1 60000 whole");
+    world_close(&world);
+}
+
+static void release_behind_a_burst_is_not_deferred(void **state)
+{
+    (void)state;
+    struct arl_want want = world_want();
+    want.ttl = 3600 * ARL_SECOND;
+    world_open(&world, POLLING);
+    struct arl_handle *a = world_hold(&world, &want, "A");
+    burst(3, ARL_UNLIMITED);
+    assert_int_equal(arl_release(world.engine, a, world.now), 0);
+    for (int i = 0; i < 4; i++) {
+        world_run(&world, 4000);
+        world_answer(&world, 1);
+    }
+    world_expect(&world,
+                 "0 RELEASE t1 3600000 whole; 4000 B granted; 8000 B granted; 12000 B granted; 16000 A done");
+    world_close(&world);
+}
+
+static void newest_failure_is_retried_first(void **state)
+{
+    (void)state;
+    world_open(&world, POLLING);
+    burst(50, ARL_UNLIMITED);
+    for (int i = 0; i < 50; i++)
+        world_error(&world, ARL_UNSURE);
+    while (unanswered() > 0)
+        world_answer(&world, -1);
+    world.length = 0;
+    world_run(&world, 210);
+    world_error(&world, ARL_NO_SCRIPT);
+    world_expect(&world, "202 RELEASE t50 3600000; 210 RELEASE t50 3600000 whole");
+    world_close(&world);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -198,6 +292,12 @@ int main(void)
         cmocka_unit_test(counted_tries_wait_no_longer_for_a_first_connection),
         cmocka_unit_test(release_and_extension_outlast_the_clients_retries),
         cmocka_unit_test(deferred_release_is_sent_when_the_server_is_back),
+        cmocka_unit_test(timed_waiter_behind_a_burst_gets_one_attempt),
+        cmocka_unit_test(busy_loop_does_not_close_the_window),
+        cmocka_unit_test(closing_writes_every_release),
+        cmocka_unit_test(extension_waits_only_until_the_lease_needs_it),
+        cmocka_unit_test(release_behind_a_burst_is_not_deferred),
+        cmocka_unit_test(newest_failure_is_retried_first),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

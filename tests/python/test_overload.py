@@ -91,13 +91,15 @@ def test_releases_end_when_the_key_has_expired(run, own_server):
     run(main, own_server)
 
 
+@pytest.mark.wall_clock
 @pytest.mark.parametrize("call", [Lock.release, Lock.reacquire])
 def test_blocking_timeout_limits_only_the_acquire(run, any_server, key, call):
     async def main():
         async with via(proxy, socket_timeout=30) as client:
-            lock = Lock(client, key, timeout=30, blocking_timeout=0.01)
-            assert await lock.acquire(blocking_timeout=30)
-            proxy.delay = 0.2
+            lock = Lock(client, key, timeout=30, blocking_timeout=0.3)
+            await connect_locks(client)
+            assert await lock.acquire()
+            proxy.delay = 0.6
             await call(lock)
             assert lock.is_locked() is (call is Lock.reacquire)
             assert any_server.admin().delete(key) == lock.is_locked()
@@ -112,7 +114,7 @@ def test_a_release_in_an_outage_finishes_in_the_background(run, any_server, key,
     async def main():
         async with via(proxy) as client:
             called = Lock(client, names[0], timeout=3600)
-            threaded = sync.Lock(sync_client, names[2], timeout=3600, thread_local=False)
+            threaded = sync.Lock(sync_client, names[2], timeout=100, thread_local=False)
             assert await called.acquire() and await asyncio.to_thread(threaded.acquire)
             async with Lock(client, names[1], timeout=3600):
                 proxy.refuse()
@@ -159,5 +161,8 @@ def test_each_lock_reports_the_error_about_its_own_key(run, own_server):
         assert "about holder" in str(losses[0])
         gc.collect()
         assert len(raised) < 50, "the session keeps errors that no lock can raise"
+        failing = False
+        await connect_locks(relay)
+        await aeventually(lambda: gc.collect() >= 0 and len(raised) <= 4)  # this test refers to some
 
     run(main, own_server)

@@ -100,6 +100,8 @@ static void take_event(struct rig *rig, const struct arl_event *event)
     } else if (event->kind == ARL_EVENT_GRANTED) {
         if (arl_confirm(rig->engine, job->handle, now) && !job->keeps)
             (void)arl_release(rig->engine, job->handle, now);
+    } else if (event->kind == ARL_EVENT_EXTENDED) {
+        rig->failed += event->cause != ARL_DONE;
     } else if (event->kind == ARL_EVENT_ENDED) {
         rig->ended++;
         rig->failed += event->cause != ARL_DONE;
@@ -144,14 +146,15 @@ static void run_for(struct rig *rig, arl_ns duration)
 
 static void start_jobs(struct rig *rig, int count, arl_ns ttl, bool keeps)
 {
-    static const enum arl_limit limits[] = {ARL_UNLIMITED, ARL_TRIES, ARL_ONCE};
+    static const enum arl_limit limits[] = {ARL_UNLIMITED, ARL_PATIENCE, ARL_TRIES, ARL_ONCE};
     char key[KEY_BYTES + 1];
     for (int i = 0; i < count; i++) {
         const struct arl_want want = {.key = key,
                                       .key_length = KEY_BYTES,
                                       .ttl = ttl,
                                       .renewed = true,
-                                      .limit = limits[i % 3],
+                                      .limit = limits[i % 4],
+                                      .patience = ARL_SECOND / 2,
                                       .tries = 1};
         struct job *job = &rig->jobs[rig->started];
         snprintf(key, sizeof(key), "%-*d", KEY_BYTES, rig->started++);
@@ -191,11 +194,25 @@ static void slow_link(struct rig *rig)
     expect_at_most(rig, JUDGE_WIRE, rig->sent - rig->renewals, 2 * BURST + holders, "commands for a burst");
 }
 
+static void extensions_on_a_slow_link(struct rig *rig)
+{
+    start_jobs(rig, BURST, HOUR, true);
+    run_for(rig, 3 * ARL_SECOND);
+    rig->bandwidth = dice_magnitude(&rig->sim->dice, 5000, 50000);
+    const arl_ns work = BURST * (KEY_BYTES + COMMAND_BYTES) * ARL_SECOND / rig->bandwidth;
+    start_jobs(rig, 1, work * 3 / 4, true);
+    run_for(rig, ARL_SECOND);
+    for (int i = 0; i < BURST && rig->failed == 0; i++)
+        (void)arl_extend(rig->engine, rig->jobs[i].handle, 2 * HOUR, rig->sim->now);
+    run_for(rig, 2 * work);
+    expect_at_most(rig, JUDGE_LIVENESS, rig->failed, 0, "locks were lost or not extended on a slow link");
+}
+
 /* The opposite case: flow control must not starve a link that is only long, or becomes so in a burst. */
 static void long_link(struct rig *rig)
 {
     bool changes = dice_chance(&rig->sim->dice, 50);
-    start_jobs(rig, 1, HOUR, false);
+    start_jobs(rig, 1, ARL_SECOND, false); /* a short lease makes the window sensitive to delay */
     if (changes)
         (void)settle(rig);
     else
@@ -226,20 +243,21 @@ static void rate_limiter(struct rig *rig)
 /* Every release is refused for a while. */
 static void busy_server(struct rig *rig)
 {
-    const int seconds = 5 + dice_below(&rig->sim->dice, 10);
+    const int seconds = 5 + dice_below(&rig->sim->dice, 60);
+    const int jobs = dice_chance(&rig->sim->dice, 50) ? BURST : 1;
     bool expire = dice_chance(&rig->sim->dice, 50);
-    start_jobs(rig, BURST, expire ? 4 * ARL_SECOND : HOUR, true);
+    start_jobs(rig, jobs, expire ? 4 * ARL_SECOND : HOUR, true);
     run_for(rig, ARL_SECOND);
     rig->error = ARL_PASSES;
     release_all(rig);
     run_for(rig, seconds * ARL_SECOND);
     const int sent = rig->sent;
-    expect_at_most(rig, JUDGE_WIRE, sent, 3 * BURST + RETRIES_PER_SECOND * (seconds + 2),
+    expect_at_most(rig, JUDGE_WIRE, sent, 3 * jobs + RETRIES_PER_SECOND * (seconds + 2),
                    "commands to a busy server");
     rig->error = ARL_ANSWERED;
     run_for(rig, 410 * ARL_MS + 12 * rig->latency);
     expect_at_most(rig, JUDGE_LIVENESS, keys_left(rig), 0, "keys are left after the server has recovered");
-    expect_at_most(rig, JUDGE_WIRE, rig->sent - sent, expire ? 0 : 2 * BURST, "releases after the recovery");
+    expect_at_most(rig, JUDGE_WIRE, rig->sent - sent, expire ? 0 : 2 * jobs, "releases after the recovery");
 }
 
 /* A proxy fails each command. The last ones have set their keys all the same. */
@@ -281,8 +299,8 @@ static int draw(void *ctx, uint8_t bytes[ARL_TOKEN_SIZE])
 
 void overload_run(struct sim *sim)
 {
-    static void (*const scenarios[])(struct rig *) = {slow_link, long_link, rate_limiter, busy_server,
-                                                      failing_proxy};
+    static void (*const scenarios[])(struct rig *) = {
+        slow_link, extensions_on_a_slow_link, long_link, rate_limiter, busy_server, failing_proxy};
     const struct arl_settings settings = {.alloc = take_memory,
                                           .release = give_memory,
                                           .draw = draw,
