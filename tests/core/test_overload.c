@@ -101,6 +101,21 @@ static void later_replies_do_not_hide_a_hung_command(void **state)
     world_close(&world);
 }
 
+static void other_traffic_does_not_prolong_a_redirected_attempt(void **state)
+{
+    (void)state;
+    const struct arl_want want = world_want();
+    struct arl_command command;
+    open_with_client(POLLING, 0);
+    burst(1, ARL_ONCE);
+    arl_redirect(world.engine, &command, world.now);
+    world_run(&world, 900);
+    (void)world_hold(&world, &want, "A");
+    world_run(&world, 300);
+    world_expect(&world, "1102 B no answer; 1102 RELEASE t1 3600000 whole");
+    world_close(&world);
+}
+
 static void failed_acquires_share_one_budget(void **state)
 {
     (void)state;
@@ -287,6 +302,7 @@ int main(void)
         cmocka_unit_test(renewal_does_not_wait_for_an_unwritten_stay),
         cmocka_unit_test(timeouts_count_from_the_latest_reply),
         cmocka_unit_test(later_replies_do_not_hide_a_hung_command),
+        cmocka_unit_test(other_traffic_does_not_prolong_a_redirected_attempt),
         cmocka_unit_test(failed_acquires_share_one_budget),
         cmocka_unit_test(counted_tries_wait_one_and_a_half_timeouts),
         cmocka_unit_test(counted_tries_wait_no_longer_for_a_first_connection),
