@@ -55,6 +55,8 @@ def server_program() -> str | None:
 @contextmanager
 def own_server() -> Iterator[str]:
     """Runs a server on a Unix socket in a folder of its own; gives its URL. Both are gone afterwards."""
+    if sys.platform == "win32":
+        sys.exit("On Windows the demo needs a server: python -m aioredlock_c demo --url redis://127.0.0.1")
     program = server_program()
     if program is None:
         sys.exit(NO_SERVER)
@@ -113,9 +115,11 @@ async def conduct(client: Any, url: str, times: int, name: str, kind: Any) -> tu
     spawn = multiprocessing.get_context("spawn")
     # They wait for each other before they begin.
     with ProcessPoolExecutor(PROCESSES, spawn, spawn.Barrier(PROCESSES).wait) as pool:
-        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])  # in the processes, which inherit that
+        if sys.platform != "win32":
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])  # in the processes, which inherit that
         running = [loop.run_in_executor(pool, work, url, key, times, kind) for _ in range(PROCESSES)]
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
+        if sys.platform != "win32":
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
         try:
             while (await asyncio.wait(running, timeout=0.05))[1]:
                 number = int(await client.get(f"{key}-count") or 0)  # ends this where the server is gone

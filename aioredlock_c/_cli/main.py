@@ -48,7 +48,7 @@ async def ask(
 
 
 def _run_demo(given_url: str | None, times: int) -> int:
-    for number in (signal.SIGTERM, signal.SIGHUP):
+    for number in (signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)):  # Windows has no SIGHUP
         signal.signal(number, lambda received, frame: sys.exit(128 + received))
     with demo.own_server() if given_url is None else nullcontext(given_url) as url:
         return asyncio.run(
