@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from . import arguments
+from ._session.probe import queue_of
+from ._transport.detect import ask
 from .exceptions import LockLostError, lock_error
-from .routes.clients import ask
-from .session.probe import queue_of
 
 # The server's clock in microseconds, or the last number + 1. F is kept until a day after the clock has passed the
 # number: where it is gone, the clock is above all that it had. Lua's own way from numbers to text keeps 14 digits.

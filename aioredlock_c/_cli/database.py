@@ -10,7 +10,7 @@ from redis.asyncio import Redis
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS, key_slot
 from redis.exceptions import NoPermissionError, ResponseError
 
-from ..session.probe import queue_of
+from .._session.probe import queue_of
 from .node import Address, Command, Node, Reply, expect, redirect_in
 from .output import CommandError
 from .urls import describe_error

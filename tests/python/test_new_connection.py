@@ -12,7 +12,7 @@ from support.scripted_server import CLOSE, GOOD, Asked, ScriptedServer
 from support.servers import Server, found_binaries, running_server
 
 from aioredlock_c import Redisson, Relay
-from aioredlock_c.session.probe import queue_of
+from aioredlock_c._session.probe import queue_of
 
 NO_LUA = b"-ERR Could not find scripting engine 'lua'\r\n"
 

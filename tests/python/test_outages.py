@@ -25,8 +25,8 @@ from support.servers import Server, running_server
 from support.waiting import aeventually
 
 from aioredlock_c import Redisson
-from aioredlock_c.routes.route import Route
-from aioredlock_c.session.dial import Dials
+from aioredlock_c._session.connector import Dials
+from aioredlock_c._transport.base import Route
 
 ONCE = Retry(NoBackoff(), 0)
 NAME = "redis.internal"

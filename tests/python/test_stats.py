@@ -23,7 +23,7 @@ from support.waiting import aeventually, iterations
 
 import aioredlock_c.sync
 from aioredlock_c import LockLostError, Redisson, aclose, stats
-from aioredlock_c.session.session import Session
+from aioredlock_c._session.session import Session
 
 NAMES = [
     *("acquired", "handed_off", "granted", "released", "given_up", "waiting_now", "queued_now", "held_now"),

@@ -17,8 +17,8 @@ from typing import Any
 import psutil
 
 from aioredlock_c import _core
-from aioredlock_c.routes import sentinel
-from aioredlock_c.session import dial, outage
+from aioredlock_c._session import connector, outage
+from aioredlock_c._transport import sentinel
 from support.client_kinds import Endpoints, Kind, resolved
 
 WARM_UP = 10  # reconnects that fill caches
@@ -43,7 +43,7 @@ class CallDepth:
 async def measure(kind: Kind, at: Endpoints, name: str, reconnects: int) -> None:
     """Print the resources in use before and after the reconnects, as JSON."""
     logging.disable(logging.WARNING)
-    dial.SPACING = outage.SPREAD = 0.0001  # reconnect without backoff
+    connector.SPACING = outage.SPREAD = 0.0001  # reconnect without backoff
     sentinel.HEARD = 0  # the log of recent commands would grow with the speed of the machine
     # Most libraries would load the system's CAs for each connection.
     os.environ["SSL_CERT_FILE"] = at.authority

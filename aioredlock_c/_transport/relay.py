@@ -7,11 +7,11 @@ import weakref
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from .._compat.asyncio import start_task
 from .._core import Session
-from ..loops import start_task
+from .base import Route
 from .errors import forbids_scripts, is_outage
-from .route import Route
-from .wire import PROBE, Command, Link, split
+from .resp import PROBE, Command, Link, split
 
 
 class Relay:

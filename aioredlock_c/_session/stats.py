@@ -12,7 +12,7 @@ from collections import Counter
 from typing import Any
 
 from .._core import Session, _sessions
-from ..routes.clients import is_blocking, pools_of
+from .._transport.detect import is_blocking, pools_of
 
 _NOW = ("waiting_now", "queued_now", "held_now")  # how things are, as opposed to how often they happened
 _NAMES = (

@@ -11,12 +11,12 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from ..loops import start_task
+from .._compat.asyncio import start_task
 from . import blocking
 from .addresses import AddressChooser
 from .errors import unsupported
-from .login import hidden
-from .wire import Link
+from .redact import hidden
+from .resp import Link
 
 LONGEST = 30.0  # seconds: a dial is given up, where the client's own timeouts are no longer and do not end it
 NO_LINGER = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)  # struct linger

@@ -10,12 +10,12 @@ import time
 import weakref
 from typing import Any
 
+from .._compat.asyncio import jitter
 from .._core import Lock, Session
+from .._log import log, printable
+from .._transport.base import Route
+from .._transport.errors import forbids_scripts, is_final, retold
 from ..exceptions import LockNotAcquiredError, lock_error
-from ..log import log, printable
-from ..loops import jitter
-from ..routes.errors import forbids_scripts, is_final, retold
-from ..routes.route import Route
 
 UNTOLD = 1.0  # seconds: a shorter outage is not logged
 SPREAD = 0.05  # seconds within which clients that were cut at once dial again; after failures pauses grow from there

@@ -11,17 +11,17 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
+from .._compat.asyncio import timeout
 from .._core import _stand_in
-from ..log import log
-from ..loops import timeout
+from .._log import log
+from .base import Route
 from .blocking import awaited
 from .cluster import Node, NodeRoute, node_of, nodes_of
 from .connect import LONGEST
 from .direct import DirectRoute
 from .errors import CLIENTS, is_outage, unsupported
-from .login import hidden
+from .redact import hidden
 from .relay import Relay, RelayRoute
-from .route import Route
 from .sentinel import MasterRoute
 
 AGAIN = 1.0  # seconds for a question that is asked again: over a new connection it is answered at once

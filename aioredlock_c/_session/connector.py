@@ -8,10 +8,10 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from ..loops import start_task
-from ..routes.errors import names_of
-from ..routes.route import Route
-from ..routes.wire import Link
+from .._compat.asyncio import start_task
+from .._transport.base import Route
+from .._transport.errors import names_of
+from .._transport.resp import Link
 
 SPACING = 0.05  # seconds between the beginnings of two dials, however many want the connection
 BESIDE = 0.5  # the same beside one that is under way

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from ..threads import getaddrinfo
+from .._compat.gevent import getaddrinfo
 
 MAX_REMEMBERED_HOSTS = 1024
 

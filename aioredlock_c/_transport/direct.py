@@ -13,13 +13,13 @@ from typing import Any
 
 from .._core import Session
 from .addresses import AddressChooser
+from .base import Route
 from .blocking import blocks
 from .connect import connect
-from .login import hide
 from .reauth import forward_tokens
+from .redact import hide
+from .resp import Link, Refusal, ask, packed
 from .retries import retries_of, time_of
-from .route import Route
-from .wire import Link, Refusal, ask, packed
 
 LONGEST_TIMEOUT = 1e6  # seconds; a longer one (infinity too) is cut to this
 FAILOVER = 4.5  # seconds: so long retries go on at least where a replica will take over

@@ -8,7 +8,7 @@ from typing import Any
 import redis.exceptions
 
 from .._core import Session
-from .wire import Address, Link
+from .resp import Address, Link
 
 
 class Route:

@@ -13,19 +13,19 @@ import os
 import weakref
 from typing import TYPE_CHECKING, Any
 
+from .._compat.asyncio import report
 from .._core import Lock, _leak, _session_of
 from .._core import Session as Core
-from ..log import log, printable
-from ..loops import report
+from .._log import log, printable
+from .._transport.base import Route
+from .._transport.connect import reset
+from .._transport.detect import encoded, encoding_of, pool_for, pools_of, route_of
+from .._transport.errors import is_outage
+from .._transport.resp import Link, packed
 from ..losses import loss_error
 from ..owner import channel_of, owner_label, process
-from ..routes.clients import encoded, encoding_of, pool_for, pools_of, route_of
-from ..routes.connect import reset
-from ..routes.errors import is_outage
-from ..routes.route import Route
-from ..routes.wire import Link, packed
-from . import counters, standby
-from .dial import Dials
+from . import stats, watchdog
+from .connector import Dials
 from .outage import SPREAD, Outage
 from .probe import can_queue
 from .shutdown import Shutdown
@@ -64,7 +64,7 @@ class Session(Core, asyncio.BufferedProtocol):
     def __del__(self) -> None:
         super().__del__()
         if not self._ended:
-            counters.remember(self)
+            stats.remember(self)
 
     # ---- from any thread ----
 
@@ -81,7 +81,7 @@ class Session(Core, asyncio.BufferedProtocol):
 
     def _watch(self) -> None:
         if self.route.has_standby:
-            standby.look()
+            watchdog.look()
         else:
             log.info(
                 "locks over a relay: a busy lock is polled for, and a blocked event loop renews no lease"
@@ -129,18 +129,18 @@ class Session(Core, asyncio.BufferedProtocol):
 
     async def _open(self, questions: int = 2) -> Link:
         """One dial: a connection that serves. questions: so many may be asked for a queue at the cost of their life."""
-        forks = standby.forks()
+        forks = watchdog.forks()
         link: Link = await self.route.dial(self)
         if link.reader is None:  # a relay's
             return link
         if self.route.address is not None:
-            standby.look()  # it watches for another server
+            watchdog.look()  # it watches for another server
         try:
             channel = await can_queue(link, self.route, self._name, questions > 0)
         except BaseException:
             link.transport.abort()
             raise
-        if channel is not None and forks == standby.forks():
+        if channel is not None and forks == watchdog.forks():
             return link._replace(channel=channel)
         reset(link.transport, shared=True)  # perhaps with a child that was forked meanwhile
         return await self._open(questions - (channel is None))
@@ -248,7 +248,7 @@ class Session(Core, asyncio.BufferedProtocol):
         if self._ended:
             return
         orderly = self._is_idle()
-        counters.remember(self)
+        stats.remember(self)
         self._end()
         if self._timer is not None:  # it keeps the session
             self._timer.cancel()
@@ -258,7 +258,7 @@ class Session(Core, asyncio.BufferedProtocol):
     def _inherited(self) -> None:
         """This process is a child: the socket is the parent's. It is silenced here, and nothing is ever finalized:
         closing a transport would make the parent's loop deaf."""
-        standby.forget()
+        watchdog.forget()
         socket = None if self._link is None else self._link.transport.get_extra_info("socket")
         if socket is not None and socket.fileno() >= 0:
             null = os.open(os.devnull, os.O_RDWR)

@@ -11,13 +11,13 @@ import weakref
 from collections.abc import Sequence
 from typing import Any
 
+from .._compat.asyncio import timeout
 from .._core import Session
-from ..loops import timeout
 from .blocking import awaited
 from .cluster_client import CONNECT_HOOKS, connect_hook, overrides_on_connect, refresh_slots_if_stale
 from .direct import FAILOVER, DirectRoute
+from .resp import Address, Link, ask, split
 from .retries import retries_of, time_of
-from .wire import Address, Link, ask, split
 
 CHANNELS = 1000  # random channels to try until one belongs to the node
 

@@ -16,11 +16,11 @@ from asyncio import sleep  # tests of programs replace asyncio.sleep
 from collections import deque
 from typing import Any
 
+from .._compat.asyncio import jitter
 from .._core import Session
-from ..log import log, printable
-from ..loops import jitter
+from .._log import log, printable
 from .direct import FAILOVER, DirectRoute
-from .wire import Address, Link, ask, packed, split
+from .resp import Address, Link, ask, packed, split
 
 # As soon as there is another master, the sentinel that leads the failover publishes the first, the others the
 # second. The leader publishes the second only when all replicas have followed: a second later, or more.

@@ -7,9 +7,9 @@ import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, cast
 
-from ..loops import jitter
+from .._compat.asyncio import jitter
 from .blocking import awaited
-from .wire import Address
+from .resp import Address
 
 CONNECT_HOOKS = ("redis_connect_func", "valkey_connect_func")  # arguments of connections
 

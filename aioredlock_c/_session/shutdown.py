@@ -8,10 +8,10 @@ from asyncio import sleep  # tests of programs replace asyncio.sleep
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, TypeVar
 
+from .._compat.asyncio import start_task
 from .._core import Session
-from ..loops import start_task
-from ..routes.connect import reset
-from ..routes.wire import Link
+from .._transport.connect import reset
+from .._transport.resp import Link
 
 T = TypeVar("T")
 DRAIN = 1.0  # seconds that a session which ends waits for releases ...

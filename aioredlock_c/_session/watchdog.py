@@ -20,13 +20,13 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from .. import threads
+from .._compat import gevent
+from .._compat.asyncio import jitter, timeout
 from .._core import Session, _call_pending, _forked, _leak, _scripts, _sessions
-from ..log import log
-from ..loops import jitter, timeout
-from ..routes.route import Route
-from ..routes.wire import Link, Refusal, ask
-from .dial import Dials
+from .._log import log
+from .._transport.base import Route
+from .._transport.resp import Link, Refusal, ask
+from .connector import Dials
 
 RENEW = _scripts()["RENEW"][0]  # answers 1, renewed; 0, the key is another's; -1, it is gone
 LIMIT = 1.0  # seconds that an answer may take; another dial begins beside one that takes longer
@@ -41,7 +41,7 @@ class _Standby:
     """The thread, from its start to its end."""
 
     def __init__(self) -> None:
-        self._loop = threads.Loop() if threads.are_greenlets() else asyncio.SelectorEventLoop()
+        self._loop = gevent.Loop() if gevent.are_greenlets() else asyncio.SelectorEventLoop()
         self._wanted = asyncio.Event()
         self._tasks: dict[object, asyncio.Task[None]] = {}  # of sessions, and of their routes
         self._main: asyncio.Task[None]
@@ -56,7 +56,7 @@ class _Standby:
         then does what is left to do.
         """
         if not self._is_started and not self._loop.is_running():
-            make: Any = threads.Thread if threads.are_greenlets() else threading.Thread
+            make: Any = gevent.Thread if gevent.are_greenlets() else threading.Thread
             self._thread = make(target=self._run, name="aioredlock_c standby", daemon=True)
             handled = sys.exc_info()[1]
             try:

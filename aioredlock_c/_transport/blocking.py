@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
-from ..threads import in_thread
+from .._compat.gevent import in_thread
 from .errors import is_outage
 
 T = TypeVar("T")

@@ -8,10 +8,10 @@ import re
 import secrets
 from typing import Any
 
-from ..log import log, printable
-from ..routes.errors import forbids_scripts
-from ..routes.route import Route
-from ..routes.wire import CAN_RENEW, Link, Refusal, ask
+from .._log import log, printable
+from .._transport.base import Route
+from .._transport.errors import forbids_scripts
+from .._transport.resp import CAN_RENEW, Link, Refusal, ask
 
 # All that the queue's script calls, in one script: wherever the connection breaks, nothing is left.
 #     KEYS: an empty one beside the queue, a lock, its queue. ARGV: the connection's channel, NUMSUB, PUBLISH.

@@ -1,0 +1,1 @@
+"""Workarounds that depend on the internals of CPython, asyncio or gevent."""
