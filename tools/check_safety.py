@@ -52,7 +52,7 @@ def missing(test: str, root: Path) -> str:
     """Why there is no such test; empty where there is."""
     path, _, name = test.partition("::")
     file = root / "tests" / path
-    if not re.fullmatch(r"\w+/test_\w+\.(py|c)", path) or not file.is_file():
+    if not re.fullmatch(r"[\w/]+/test_\w+\.(py|c)", path) or not file.is_file():
         return "there is no such file of tests"
     return "" if name in tests_of(file) else "there is no such test in that file"
 

@@ -25,7 +25,7 @@ from support.waiting import aeventually, eventually
 
 from aioredlock_c import LockNotAcquiredError
 
-RECIPES = Path(__file__).resolve().parents[2] / "docs/recipes"
+RECIPES = Path(__file__).resolve().parents[3] / "docs/recipes"
 
 pytestmark = pytest.mark.skipif(sys.version_info < (3, 11), reason='on_lost="cancel" needs Python 3.11')
 
@@ -267,7 +267,7 @@ def test_a_cron_job_that_crashed_is_done_by_the_next_machine(server: Server, sta
 
 def test_every_recipe_is_on_a_page_and_tried() -> None:
     pages = "".join(page.read_text() for page in RECIPES.parent.glob("*.rst"))
-    tests = "".join(test.read_text() for test in Path(__file__).parent.glob("test_*.py"))
+    tests = "".join(test.read_text() for test in Path(__file__).parents[1].rglob("test_*.py"))
     for recipe in RECIPES.glob("*.py"):
         assert f"recipes/{recipe.name}" in pages
         assert re.search(rf'["/]{recipe.stem}(\.py)?"', tests)

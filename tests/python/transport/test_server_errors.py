@@ -25,7 +25,7 @@ from support.proxied import SLACK
 from support.scripted_server import CLOSE, GOOD, RESET, Asked, Drip, Pause, ScriptedServer
 from support.servers import Server, free_port, running_server
 from support.waiting import aeventually
-from test_clients import LIBRARIES, PASSWORD, client_class, each_library, errors_of, tcp
+from transport.test_clients import LIBRARIES, PASSWORD, client_class, each_library, errors_of, tcp
 
 from aioredlock_c import LockNotOwnedError, Redisson
 
@@ -105,7 +105,7 @@ from pathlib import Path
 from aioredlock_c import Redisson
 from support.clients import close_client
 from support.servers import Server
-from test_server_errors import _no_connection
+from transport.test_server_errors import _no_connection
 
 host, port, directory, library, kind = sys.argv[1], int(sys.argv[2]), Path(sys.argv[3]), *sys.argv[4:]
 

@@ -16,7 +16,7 @@ from conftest import Run
 from support.proxied import SLACK
 from support.scripted_server import GOOD, Asked, Drip, ScriptedServer
 from support.waiting import aeventually
-from test_server_errors import FLOOD, HOSTILE, check_text, client_to
+from transport.test_server_errors import FLOOD, HOSTILE, check_text, client_to
 
 from aioredlock_c import Redisson
 

@@ -12,7 +12,7 @@ from statistics import median
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 SRC = ROOT / "src"
 FILES = sorted([*SRC.rglob("*.c"), *SRC.rglob("*.h")])
 

@@ -14,7 +14,7 @@ from packaging.version import Version
 
 import aioredlock_c
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 SHIPPED = (
     "setup.py",
     "pyproject.toml",

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs/timeouts.rst").read_text()
 SOURCES = {
     path.name: re.sub(r"[\\\s]+", " ", path.read_text())

@@ -207,7 +207,7 @@ def test_the_connect_hook_of_a_sync_cluster_runs(at: Endpoints, library: str, wa
 )
 def test_streamed_credentials_add_one_hook(run: Run, at: Endpoints, kind: Kind, key: str) -> None:
     pytest.importorskip("redis.auth")  # redis-py 5.3
-    from test_secrets import PASSWORD, Streaming
+    from transport.test_secrets import PASSWORD, Streaming
 
     async def main() -> None:
         provider = Streaming()
@@ -240,7 +240,7 @@ def test_streamed_credentials_add_one_hook(run: Run, at: Endpoints, kind: Kind, 
 
 def test_a_closed_cluster_client_does_not_break_token_renewal(at: Endpoints, key: str) -> None:
     pytest.importorskip("redis.auth")
-    from test_secrets import PASSWORD, Streaming
+    from transport.test_secrets import PASSWORD, Streaming
 
     kind, provider = Kind("redis", "tcp"), Streaming()
     with Kind("redis", "cluster").client(at) as cluster, kind.lock(cluster, key):

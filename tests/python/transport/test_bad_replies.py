@@ -8,12 +8,12 @@ from typing import Any, NamedTuple
 
 import pytest
 import redis.exceptions
+from api.test_bad_inputs import LEAST
 from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 from support.drawn import drawn
 from support.scripted_server import CLOSE, GOOD, RESET, Asked, ScriptedServer
-from test_bad_inputs import LEAST
-from test_server_errors import check_text, client_to
+from transport.test_server_errors import check_text, client_to
 
 from aioredlock_c import LockNotOwnedError, Redisson
 

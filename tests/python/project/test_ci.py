@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from support.programs import environment
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 RUNNER = f"'{sys.executable}' '{ROOT}/tools/run_tests.py' -p support.results -p xdist.plugin"
 
 HEAD = """

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SCRIPT = ROOT / "tools/check_safety.py"
 
 spec = importlib.util.spec_from_file_location("check_safety", SCRIPT)
@@ -62,6 +62,6 @@ def test_the_script_fails_and_prints_what_is_wrong(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, SCRIPT, tmp_path], capture_output=True, text=True)
     assert done.returncode == 1
     assert (
-        "cancelled-release: python/test_cancellation.py::test_cancelled_twice: there is no such"
+        "cancelled-release: python/api/test_cancellation.py::test_cancelled_twice: there is no such"
         in done.stderr
     )

@@ -6,9 +6,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+from api.test_redis_pys_own import CLOCK, NO_EXPIRY, RENEWED, fetch
 from support.programs import environment
 from support.servers import Server
-from test_redis_pys_own import CLOCK, NO_EXPIRY, RENEWED, fetch
 
 # Cases that cannot hold, and why.
 LETS_GO = "wants the lock to stay held where release() raises: ours has let go of it"

@@ -19,7 +19,7 @@ from support.proxied import SLACK, connect_locks, cut_and_await
 from support.proxy import Proxy
 from support.servers import Server
 from support.tls import NAME, relay
-from test_clients import LIBRARIES, client_class, each_library, errors_of
+from transport.test_clients import LIBRARIES, client_class, each_library, errors_of
 
 from aioredlock_c import Redisson
 
@@ -201,7 +201,7 @@ from pathlib import Path
 from aioredlock_c import Redisson
 from support.clients import close_client
 from support.tls import relay
-from test_tls import Secure
+from transport.test_tls import Secure
 
 host, port, key, kind, directory, held = sys.argv[1], int(sys.argv[2]), *sys.argv[3:]
 logging.disable(logging.WARNING)  # "was never released"

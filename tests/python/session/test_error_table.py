@@ -15,11 +15,11 @@ from redis.asyncio.retry import Retry
 from redis.backoff import ConstantBackoff
 from support.scripted_server import GOOD, RESET, Asked, ScriptedServer
 from support.waiting import aeventually
-from test_server_errors import check_text, client_to
+from transport.test_server_errors import check_text, client_to
 
 from aioredlock_c import LockNotOwnedError, Redisson
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 EX = 1.5  # seconds
 AGAIN = 0.15  # seconds: TTL / 10
 

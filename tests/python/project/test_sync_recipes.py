@@ -18,7 +18,7 @@ from support.programs import environment
 from support.servers import Server, found_binaries, running_server
 from support.waiting import eventually
 
-RECIPES = Path(__file__).resolve().parents[2] / "docs/recipes"
+RECIPES = Path(__file__).resolve().parents[3] / "docs/recipes"
 
 
 @pytest.fixture

@@ -28,7 +28,7 @@ from support.waiting import aeventually, iterations
 import aioredlock_c.testing
 from aioredlock_c import LockLostError, LockNotAcquiredError, Redisson, _core, aclose, stats
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 # Runs coroutine functions, as pytest-asyncio does it.
 CONFTEST = """

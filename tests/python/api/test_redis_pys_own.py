@@ -12,7 +12,7 @@ from pathlib import Path
 from support.programs import environment
 from support.servers import Server
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 # Cases that cannot hold, and why.
 NO_EXPIRY = "wants a key without an expiry: ours ends after a crash"

@@ -24,7 +24,7 @@ from support.proxy import Proxy
 from support.scripted_server import CLOSE, GOOD, RESET, ScriptedServer
 from support.servers import Server
 from support.waiting import aeventually, eventually
-from test_clients import client_class, each_library, errors_of
+from transport.test_clients import client_class, each_library, errors_of
 
 import aioredlock_c
 from aioredlock_c import Redisson, sync

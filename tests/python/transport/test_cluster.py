@@ -19,7 +19,7 @@ from support.exclusion import assert_exclusive, assert_waits
 from support.programs import FORKS_AND_ENDS, run_clean, start
 from support.servers import HOST, Server, found_binaries
 from support.waiting import aeventually, eventually, iterations
-from test_secrets import Streaming, two_users, users
+from transport.test_secrets import Streaming, two_users, users
 
 import aioredlock_c
 from aioredlock_c import Lock, Redisson, Semaphore

@@ -28,7 +28,7 @@ import aioredlock_c.testing
 from aioredlock_c import Lock, LockLostError, Redisson, label_locks, owner
 from aioredlock_c.sync import Lock as SyncLock
 
-RECIPE = Path(__file__).resolve().parents[2] / "docs/recipes/fencing.py"
+RECIPE = Path(__file__).resolve().parents[3] / "docs/recipes/fencing.py"
 
 # ---- the recipe, by processes that are suspended at a step ----
 
