@@ -16,6 +16,7 @@ from .._core import Session
 from .blocking import awaited
 from .cluster_client import CONNECT_HOOKS, connect_hook, overrides_on_connect, refresh_slots_if_stale
 from .direct import FAILOVER, DirectRoute
+from .overrides import verbatim_executor
 from .resp import Address, Link, ask, split
 from .retries import retries_of, time_of
 
@@ -70,10 +71,10 @@ class Node:
                     await refresh_slots_if_stale(client, self.address)
                     _moved.pop(client, None)
             if not again or self.address not in map(_address, client.get_primaries()):
-                self.address = _address_of(client, self.name)
+                self.address = address_of(client, self.name)
             for _ in range(CHANNELS):
                 self.channel = secrets.randbits(63) * 2 | 2
-                if _address_of(client, f"arl:{self.channel:016x}") == self.address:
+                if address_of(client, f"arl:{self.channel:016x}") == self.address:
                     break
 
 
@@ -119,7 +120,7 @@ class NodeRoute(DirectRoute):
         if node is None:
             raise ReferenceError("the client is gone")
         (words,) = split(command)
-        answer = await awaited(node.client().execute_command, *words)
+        answer = await awaited(verbatim_executor(node.client()), *words)
         if words.released is not None:  # which the client may have sent twice
             return 1
         return int(answer or 0) if words[0] == "EVAL" else int(answer is not None)
@@ -133,9 +134,9 @@ _moved: weakref.WeakKeyDictionary[Any, dict[int, Address]] = weakref.WeakKeyDict
 def node_of(client: Any, name: str, refusal: str | None) -> Node:
     """The node that has a key. refusal: what another one has said about it: "MOVED 3999 127.0.0.1:6381"."""
     if refusal is not None:
-        slot, there = _named(client, refusal, _address_of(client, name))
+        slot, there = _named(client, refusal, address_of(client, name))
         _moved.setdefault(client, {})[slot] = there
-    address, nodes = _address_of(client, name), _nodes.setdefault(client, [])
+    address, nodes = address_of(client, name), _nodes.setdefault(client, [])
     for node in nodes:
         if node.address == address:
             node.name = name
@@ -161,8 +162,10 @@ def nodes_of(client: Any) -> list[Node]:
     return list(_nodes.get(client, ()))
 
 
-def _address_of(client: Any, name: str) -> Address:
+def address_of(client: Any, name: str | bytes) -> Address:
     """Where a key is, as far as is known."""
+    if isinstance(name, str):
+        name = name.encode(client.encoder.encoding, "surrogateescape")
     slot = client.keyslot(name)
     moved = _moved.get(client, {})
     if slot in moved:

@@ -2,29 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
 import codecs
 import functools
 import importlib
 import importlib.util
-import sys
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, TypeVar
 
-from .._compat.asyncio import timeout
 from .._core import _stand_in
 from .._log import log
 from .base import Route
 from .blocking import awaited
 from .cluster import Node, NodeRoute, node_of, nodes_of
-from .connect import LONGEST
 from .direct import DirectRoute
-from .errors import CLIENTS, is_outage, unsupported
-from .redact import hidden
+from .errors import CLIENTS, unsupported
+from .overrides import overrides_commands, verbatim_executor
+from .redis_py import settings_of
 from .relay import Relay, RelayRoute
 from .sentinel import MasterRoute
 
-AGAIN = 1.0  # seconds for a question that is asked again: over a new connection it is answered at once
+T = TypeVar("T")
 
 _PARTS = frozenset({"Pipeline", "ClusterPipeline", "PubSub", "Monitor"})  # of a client, with its pool
 
@@ -39,47 +36,20 @@ def stand_in(relay: Relay | None) -> Relay | None:
     return last
 
 
-async def ask(redis: Any, command: str, name: str, *script: str) -> Any:
-    """The reply to GET, PTTL or EVAL that the client itself sends; once more where its connection was dead.
+def effective_client(client: T) -> T | Relay:
+    """Return the client, or the relay that replaces it under `testing.server()`."""
+    return _substitute or client
 
-    script: what follows EVAL; it asks about the same key.
 
-    Raises the client's errors, without what it logs in with.
+def may_rewrite_keys(client: object) -> bool:
+    """Tell, without I/O, whether the client may change the keys of commands. `testing.server()` has no effect on this.
+
+    A relay sends every lock command itself, so its keys need no resolving.
     """
-    redis = _substitute or redis
-    execute, words = _execute_of(redis), (command, *(script or (name,)))
-    # A script goes to the primary, whatever the client reads from replicas.
-    if _is_cluster(redis) and not script:
-        words = ("EVAL", "return redis.call(ARGV[1], KEYS[1])", "1", name, command)
-    for limit in LONGEST, AGAIN:
-        try:
-            async with timeout(limit):
-                return await execute(*words)
-        except Exception as error:
-            failed = error
-        if not is_outage(failed):
-            break
-    if type(failed) is asyncio.TimeoutError:  # it was we who gave up
-        failed = _errors_of(type(redis)).TimeoutError("the server does not answer")
-    raise hidden(failed, await _login_of(redis), sys.exc_info()[1])
+    return not isinstance(client, Relay) and overrides_commands(client)
 
 
-async def _login_of(redis: Any) -> Sequence[str]:
-    provider = _setting_of(redis, "credential_provider")
-    if provider is None:
-        return [str(_setting_of(redis, each) or "") for each in ("username", "password")]
-    try:
-        return list(await awaited(getattr(provider, "get_credentials_async", provider.get_credentials)))
-    except Exception:  # which may be just what the client has raised
-        return ()
-
-
-def _setting_of(redis: Any, name: str) -> Any:
-    pool = getattr(redis, "nodes_manager", getattr(redis, "connection_pool", None))
-    return getattr(pool, "connection_kwargs", {}).get(name)
-
-
-def _errors_of(kind: object) -> Any:
+def errors_of(kind: object) -> Any:
     """The exceptions of a class's library."""
     return importlib.import_module(f"{_origin_of(kind)[0] or 'redis'}.exceptions")
 
@@ -97,25 +67,25 @@ def pools_of(redis: object, blocking: bool = False) -> Sequence[object]:
             raise TypeError(f"redis must be the client itself, not its {base.__name__}")
     if blocking is not is_blocking(redis) and not isinstance(redis, Relay):
         raise unsupported(redis, blocking)
-    return nodes_of(redis) if _is_cluster(redis) else [_pool_of(redis)]
+    return nodes_of(redis) if is_cluster(redis) else [_pool_of(redis)]
 
 
 def pool_for(redis: object, name: str, refusal: str | None) -> object:
     """The one for the lock of this name. refusal: what a server has said that has not got the key."""
     redis = _substitute or redis
-    return node_of(redis, name, refusal) if _is_cluster(redis) else _pool_of(redis)
+    return node_of(redis, name, refusal) if is_cluster(redis) else _pool_of(redis)
 
 
 def encoding_of(pool: object) -> str:
     """How the client writes text, as the names of keys."""
-    encoding = getattr(pool, "connection_kwargs", {}).get("encoding", "utf-8")
+    encoding = str(settings_of(pool).get("encoding", "utf-8"))
     return codecs.lookup(encoding).name
 
 
 def encoded(encoding: str, name: str) -> bytes:
     """The name of a key as a client with another encoding than UTF-8 writes it."""
-    key = name.encode(encoding)
-    if key != name.encode():
+    key = name.encode(encoding, "surrogateescape")
+    if key != name.encode("utf-8", "surrogateescape"):
         _warn_of_encoding(encoding)
     return key
 
@@ -141,7 +111,7 @@ def route_of(redis: Any, pool: Any) -> Route:
     try:
         if _is_fake(pool.connection_class):
             return RelayRoute(_execute_of(redis))
-        errors = _errors_of(pool.connection_class)
+        errors = errors_of(pool.connection_class)
         if isinstance(pool, Node):
             return NodeRoute(pool, errors)
         if hasattr(pool, "sentinel_manager"):
@@ -154,10 +124,14 @@ def route_of(redis: Any, pool: Any) -> Route:
 
 def _execute_of(redis: Any) -> Any:
     """What has the client send a command, as a coroutine function."""
-    return functools.partial(awaited, redis.execute_command) if is_blocking(redis) else redis.execute_command
+
+    def execute(*command: object) -> object:
+        return verbatim_executor(redis)(*command)
+
+    return functools.partial(awaited, execute) if is_blocking(redis) else execute
 
 
-def _is_cluster(redis: object) -> bool:
+def is_cluster(redis: object) -> bool:
     """Is it a cluster client of redis-py or valkey-py?"""
     return not hasattr(redis, "connection_pool") and any(
         base.__module__.endswith(".cluster") and base.__name__ in CLIENTS for base in type(redis).__mro__

@@ -59,7 +59,9 @@ async def ask(link: Link, commands: Iterable[Iterable[Any]], silence: float) -> 
 
 def packed(*words: Any) -> bytes:
     """A command as servers read it."""
-    parts = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+    parts = [
+        word if isinstance(word, bytes) else str(word).encode("utf-8", "surrogateescape") for word in words
+    ]
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts)
 
 

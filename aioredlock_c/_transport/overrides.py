@@ -1,0 +1,58 @@
+"""Find out whether application code stands between a client's commands and its library, and bypass that code."""
+
+from __future__ import annotations
+
+import inspect
+import weakref
+from collections.abc import Callable
+from types import FunctionType, MethodType
+
+from .._compat.tracing import package_of, without_tracing
+from .clients import Client
+from .redis_py import COMMAND_METHODS, LIBRARIES, execute_methods, pool_or_client
+
+_PASS_KEYS_UNCHANGED = frozenset({*LIBRARIES, "fakeredis"})
+
+# Pools with a client that has rewritten a key, by id(). All clients of a pool share one session.
+_rewriting_pools: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
+
+
+def overrides_commands(client: object) -> bool:
+    """Tell whether a subclass, a patch or a proxy can change the client's commands."""
+    for name in COMMAND_METHODS:
+        method = getattr(client, name, None)
+        if method is not None and not _is_library_code(method):
+            return True
+    return False
+
+
+def record_rewrite(client: Client) -> None:
+    """Remember that the client has rewritten a key."""
+    pool = pool_or_client(client)
+    _rewriting_pools[id(pool)] = pool
+
+
+def verbatim_executor(client: Client) -> Callable[..., object]:
+    """Return the client's `execute_command` for commands whose keys are already resolved.
+
+    An override that has never rewritten a key is kept, since it may trace commands or inject a test's faults.
+
+    Raises:
+        TypeError: the library's own method has been replaced and cannot be reached.
+    """
+    execute = client.execute_command
+    if id(pool_or_client(client)) not in _rewriting_pools:
+        return execute
+    target = getattr(execute, "__self__", client)  # the client behind a proxy
+    for method in execute_methods(type(target)):
+        if _is_library_code(original := inspect.unwrap(method)):
+            return MethodType(original, target)
+    raise TypeError(
+        f"Cannot send a lock command through {type(client).__name__} without rewriting its key twice. "
+        "Override execute_command in a subclass instead of replacing it in the library's class."
+    )
+
+
+def _is_library_code(method: object) -> bool:
+    function = without_tracing(method)
+    return type(function) is FunctionType and package_of(function) in _PASS_KEYS_UNCHANGED

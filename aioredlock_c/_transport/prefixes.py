@@ -1,0 +1,122 @@
+"""Resolve the key of a lock whose client rewrites keys, as Celery's does with `global_keyprefix`.
+
+Lock commands bypass the client, so the client sends a script that returns the key as the server received it. The result
+is never cached: a prefix may depend on the client object, the name or a context variable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import math
+import time
+import weakref
+from asyncio import sleep  # the application's tests may replace asyncio.sleep
+from collections.abc import Callable
+
+from .._compat import asyncio as compat
+from .._log import log
+from .clients import Client
+from .detect import effective_client, encoding_of, errors_of
+from .detect import may_rewrite_keys as may_rewrite_keys
+from .errors import is_final, names_of
+from .overrides import record_rewrite
+from .queries import send, send_sync, written_key
+from .redis_py import pool_or_client
+
+FIRST_RETRY_DELAY = 0.05  # seconds; it doubles with each failure
+MAX_RETRY_DELAY = 0.4  # seconds
+MIN_ATTEMPT_TIME = 1.0  # seconds that an attempt gets even if the wait timeout ends sooner
+
+# Pools whose server has replied, by id(). For them, a failed DNS lookup or login is an outage, not a wrong setting.
+_working_pools: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
+
+
+async def resolve_key(client: Client, name: str | bytes, timeout: float) -> str:
+    """Return the key that the client would write for `name`, in the caller's context.
+
+    Args:
+        client: the lock's client.
+        name: the lock's name. A client may treat bytes and text differently, so pass the type that the user gave.
+        timeout: seconds to keep trying during an outage. 0 means one attempt; `math.inf` means no limit.
+
+    Raises:
+        Exception: the client's error, if it is permanent or the timeout has passed.
+    """
+    if not may_rewrite_keys(effective_client(client)):
+        return _decoded(effective_client(client), name)
+    backoff = _Backoff(client, timeout, asyncio.get_running_loop().time)
+    while True:
+        limit = max(backoff.remaining(), MIN_ATTEMPT_TIME) if 0 < timeout < math.inf else None
+        try:
+            async with compat.timeout(limit):
+                return _resolved(client, name, await send(client, written_key(name)))
+        except asyncio.TimeoutError:
+            raise errors_of(type(client)).TimeoutError(f"lock {name!r}: the server does not answer") from None
+        except Exception as error:
+            if (delay := backoff.delay_after(error)) is None:
+                raise
+        await sleep(delay)
+
+
+def resolve_key_sync(client: Client, name: str | bytes, timeout: float) -> str:
+    """Like `resolve_key`, on the calling thread. Only the client's own timeouts end an attempt."""
+    if not may_rewrite_keys(effective_client(client)):
+        return _decoded(effective_client(client), name)
+    backoff = _Backoff(client, timeout, time.monotonic)
+    while True:
+        try:
+            return _resolved(client, name, send_sync(client, written_key(name)))
+        except Exception as error:
+            if (delay := backoff.delay_after(error)) is None:
+                raise
+        time.sleep(delay)
+
+
+class _Backoff:
+    """Decides whether and when to repeat a failed attempt."""
+
+    def __init__(self, client: Client, timeout: float, clock: Callable[[], float]) -> None:
+        self._client, self._clock = client, clock
+        self._deadline = clock() + timeout
+        self._sleep_budget = timeout  # ends the wait even if a test has frozen the clock
+        self._delay = FIRST_RETRY_DELAY
+
+    def remaining(self) -> float:
+        return min(self._deadline - self._clock(), self._sleep_budget)
+
+    def delay_after(self, error: Exception) -> float | None:
+        """Return the seconds to sleep before the next attempt, or None to give up."""
+        remaining = self.remaining()
+        if remaining <= 0 or not self._is_transient(error):
+            return None
+        delay = min(compat.jitter.uniform(self._delay / 2, self._delay), remaining)
+        self._delay = min(self._delay * 2, MAX_RETRY_DELAY)
+        self._sleep_budget -= delay
+        return delay
+
+    def _is_transient(self, error: Exception) -> bool:
+        unreachable = {"ConnectionError", "RedisClusterException", "ValkeyClusterException"} & names_of(error)
+        return not is_final(error, bool(unreachable) and id(pool_or_client(self._client)) in _working_pools)
+
+
+def _decoded(client: Client, name: str | bytes) -> str:
+    return name if isinstance(name, str) else name.decode(encoding_of(client), "surrogateescape")
+
+
+def _resolved(client: Client, name: str | bytes, reply: bytes) -> str:
+    pool, key = pool_or_client(client), _decoded(client, reply)
+    _working_pools[id(pool)] = pool
+    if key != _decoded(client, name):
+        record_rewrite(client)
+        _warn_of_earlier_releases()
+    return key
+
+
+@functools.cache
+def _warn_of_earlier_releases() -> None:
+    log.warning(
+        "your client rewrites keys (for example with a prefix), and locks use the rewritten key, as redis-py's do. "
+        "Processes with aioredlock_c 0.2 or earlier lock the unprefixed key and can hold the same lock at the same "
+        "time: stop those processes"
+    )

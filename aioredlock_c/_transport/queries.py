@@ -1,0 +1,289 @@
+"""Single commands about a lock that the application's client sends over its own pool."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import hashlib
+import inspect
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+from urllib.parse import unquote_to_bytes
+
+from .._compat.asyncio import timeout
+from .._keys import fence_key
+from . import redis_py
+from .blocking import awaited
+from .clients import Client
+from .cluster import address_of
+from .detect import effective_client, encoding_of, errors_of, is_blocking, is_cluster, may_rewrite_keys
+from .errors import is_outage, names_of
+from .limiter import task_limiter, thread_limiter
+from .redact import hidden
+from .relay import Relay
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+Argument = str | bytes
+
+QUERY_TIMEOUT = 30.0  # seconds, for clients without a timeout of their own
+RETRY_TIMEOUT = 1.0  # seconds for the second attempt, which only serves to replace a dead connection
+PTTL_NO_KEY = -2
+
+# A cluster client sends a script to the primary even if it reads from replicas, and no client caches its result.
+_READ_PRIMARY = "return redis.call(ARGV[1], KEYS[1])"
+
+_NEXT_FENCING_TOKEN = """\
+local NOT_HELD = 0
+local US_PER_SECOND, US_PER_MS, MS_PER_DAY = 1000000, 1000, 24 * 60 * 60 * 1000
+
+-- An owner label may follow the UUID.
+local holder = redis.call('GET', lock_key) or ''
+if string.sub(holder, 1, #uuid) ~= uuid then return NOT_HELD end
+
+local seconds, microseconds = unpack(redis.call('TIME'))
+local previous = redis.call('GET', fence_key) or 0
+local token = math.max(seconds * US_PER_SECOND + microseconds, previous + 1)
+
+-- When the key expires, the clock is a day ahead of every token. tostring() would keep only 14 digits.
+local expires_at = math.floor(token / US_PER_MS) + MS_PER_DAY
+redis.call('SET', fence_key, string.format('%.0f', token), 'PXAT', expires_at)
+return token
+"""
+_FENCE = "local lock_key, fence_key, uuid = KEYS[1], KEYS[2], ARGV[1]\n" + _NEXT_FENCING_TOKEN
+
+# All queries of a client that may rewrite keys. Such a client is only known to rewrite what redis-py's lock sends,
+# so this runs by EVALSHA with one key. Strings are percent-encoded to survive decode_responses.
+_REWRITTEN = f"""\
+local key, operation = KEYS[1], ARGV[1]
+
+local function escape(text)
+  return text and (string.gsub(text, '[%%\\128-\\255]', function(byte)
+    return string.format('%%%02x', string.byte(byte))
+  end))
+end
+
+local function fence(lock_key, fence_key, uuid)
+{_NEXT_FENCING_TOKEN}end
+
+if operation == 'KEY' then return escape(key) end
+if operation == 'GET' then return escape(redis.call('GET', key)) end
+if operation == 'PTTL' then return redis.call('PTTL', key) end
+if operation == 'FENCE' then return fence(ARGV[2], ARGV[3], ARGV[4]) end
+-- Any other operation only loads the script.
+"""
+_REWRITTEN_SHA = hashlib.sha1(_REWRITTEN.encode(), usedforsecurity=False).hexdigest()
+
+
+@dataclass(frozen=True)
+class Query(Generic[T_co]):
+    """A request about one lock, for `send` or `send_sync`.
+
+    Attributes:
+        name: the lock's name, before the client rewrites it.
+        command: the command for a client that leaves keys unchanged.
+        operation: the arguments of the `_REWRITTEN` script, for any other client.
+        parse: converts the reply, in which a string is always `bytes`.
+    """
+
+    name: Argument
+    command: Sequence[Argument]
+    operation: Sequence[Argument]
+    parse: Callable[[object], T_co]
+
+
+def key_exists(name: Argument) -> Query[bool]:
+    """Query whether the lock's key exists."""
+    return Query(name, ("PTTL", name), ("PTTL",), lambda reply: reply != PTTL_NO_KEY)
+
+
+def key_value(name: Argument) -> Query[bytes | None]:
+    """Query the value of the lock's key. The result is None if the key does not exist."""
+    return Query(name, ("GET", name), ("GET",), lambda reply: None if reply is None else _string(reply))
+
+
+def written_key(name: Argument) -> Query[bytes]:
+    """Query which key the server receives when the client is given `name`."""
+    return Query(name, ("EVAL", "return KEYS[1]", "1", name), ("KEY",), _string)
+
+
+def fencing_token(name: Argument, server_key: str, uuid: str, cluster: bool) -> Query[int | None]:
+    """Request a new fencing token. The result is None if the key does not hold `uuid`.
+
+    Args:
+        name: the lock's name.
+        server_key: the key that was acquired: the name, or the result of `resolve_key`.
+        uuid: the holder's token.
+        cluster: whether the key is on a cluster.
+    """
+    arguments = server_key, fence_key(server_key, cluster), uuid
+    return Query(name, ("EVAL", _FENCE, "2", *arguments), ("FENCE", *arguments), _token)
+
+
+def can_send_sync(client: object) -> bool:
+    """Tell whether `send_sync` works for the client of a synchronous lock. A relay needs `send` and an event loop."""
+    return not isinstance(effective_client(client), Relay)
+
+
+async def send(client: Client, query: Query[T]) -> T:
+    """Send a query through any client, and repeat it once if the connection was dead.
+
+    Raises:
+        Exception: the client's own errors, without credentials.
+    """
+    request, handled = _Request(effective_client(client), query), sys.exc_info()[1]
+
+    async def attempts() -> T:
+        for limit in QUERY_TIMEOUT, RETRY_TIMEOUT:
+            try:
+                async with timeout(limit):
+                    return await request.execute()
+            except Exception as error:
+                failure = error
+            if not is_outage(failure):
+                break
+        if type(failure) is asyncio.TimeoutError:
+            failure = errors_of(type(request.client)).TimeoutError("the server does not answer")
+        raise hidden(failure, await _credentials(request.client), handled)
+
+    return await task_limiter(request.client, request.node).run(attempts)
+
+
+def send_sync(client: Client, query: Query[T]) -> T:
+    """Like `send`, on the calling thread. Only the client's own timeouts apply. Requires `can_send_sync(client)`."""
+    request = _Request(client, query)
+
+    def attempts() -> T:
+        for _ in range(2):
+            try:
+                return request.execute_sync()
+            except Exception as error:
+                failure = error
+            if not is_outage(failure) or "connecting to" in str(
+                failure
+            ):  # a new connection has failed already
+                break
+        raise hidden(failure, _credentials_sync(client), sys.exc_info()[1])
+
+    return thread_limiter(client, request.node).run(attempts)
+
+
+class _Request(Generic[T]):
+    """A query in the form that one client needs."""
+
+    def __init__(self, client: Client, query: Query[T]) -> None:
+        self.client, self._query = client, query
+        self._rewrites = may_rewrite_keys(client)
+        self._is_cluster = is_cluster(client)
+        # Each node has its own pool and its own outages. The node of a rewritten key is not known.
+        self.node = address_of(client, query.name) if self._is_cluster and not self._rewrites else None
+
+    def execute_sync(self) -> T:
+        for load in self._script_loaders() if self._rewrites else ():
+            with _suppress_error("NoScriptError"):
+                return self._parse(self._call())
+            with _suppress_error("ResponseError"):
+                load()
+        return self._parse(self._call())
+
+    async def execute(self) -> T:
+        if is_blocking(self.client):
+            result: T = await awaited(self.execute_sync)
+            return result
+        for load in self._script_loaders() if self._rewrites else ():
+            with _suppress_error("NoScriptError"):
+                return self._parse(await _awaitable(self._call()))
+            with _suppress_error("ResponseError"):
+                await _awaitable(load())
+        return self._parse(await _awaitable(self._call()))
+
+    def _call(self) -> object:
+        client, query = self.client, self._query
+        if self._rewrites:
+            evalsha = getattr(client, "evalsha", None) or functools.partial(client.execute_command, "EVALSHA")
+            return evalsha(_REWRITTEN_SHA, 1, *map(self._argument, (query.name, *query.operation)))
+        command, verb = query.command, query.command[0]
+        if verb != "EVAL" and (self._is_cluster or (verb == "GET" and redis_py.caches_replies(client))):
+            command = "EVAL", _READ_PRIMARY, "1", query.name, verb
+        decodes = verb == "GET" and redis_py.settings_of(client).get("decode_responses")
+        return client.execute_command(
+            *map(self._argument, command), **(redis_py.RAW_REPLY if decodes else {})
+        )
+
+    def _script_loaders(self) -> list[Callable[[], object]]:
+        """List the ways to load the script, in the order to try them. EVAL needs no SCRIPT LOAD permission."""
+        run = functools.partial(self.client.execute_command, "EVAL", _REWRITTEN)
+        with_key = functools.partial(run, 1, self._argument(self._query.name), "LOAD")
+        if self._is_cluster:  # the key leads to the wrong node if the client does not rewrite EVAL
+            return [with_key, functools.partial(run, 0, "LOAD", target_nodes="primaries")]
+        return [functools.partial(run, 0, "LOAD"), with_key]  # an ACL may forbid the key; a proxy may need it
+
+    def _argument(self, value: Argument) -> Argument:
+        """Encode a binary name, which the client would reject. Text stays text, for clients that prepend a prefix."""
+        if isinstance(value, str) and not value.isascii():
+            encoding = encoding_of(self.client)
+            try:
+                value.encode(encoding)
+            except UnicodeEncodeError:
+                return value.encode(encoding, "surrogateescape")
+        return value
+
+    def _parse(self, reply: object) -> T:
+        if isinstance(reply, str):
+            reply = reply.encode(encoding_of(self.client), "surrogateescape")
+        if self._rewrites and isinstance(reply, bytes):
+            reply = unquote_to_bytes(reply)
+        return self._query.parse(reply)
+
+
+@contextlib.contextmanager
+def _suppress_error(class_name: str) -> Iterator[None]:
+    """Suppress an exception class of whichever library raises it."""
+    try:
+        yield
+    except Exception as error:
+        if class_name not in names_of(error):
+            raise
+
+
+def _awaitable(result: object) -> Awaitable[object]:
+    if not inspect.isawaitable(result):
+        raise TypeError(f"The client's execute_command must return an awaitable, not {type(result).__name__}")
+    return result
+
+
+def _string(reply: object) -> bytes:
+    if not isinstance(reply, (bytes, bytearray, memoryview)):
+        raise TypeError(f"The client returned {type(reply).__name__} where the server sends a string")
+    return bytes(reply)
+
+
+def _token(reply: object) -> int | None:
+    if not isinstance(reply, (int, float, bytes)):
+        raise TypeError(f"The client returned {type(reply).__name__} where the server sends a fencing token")
+    return int(reply) or None
+
+
+def _credentials_sync(client: object) -> Sequence[str]:
+    settings = redis_py.settings_of(client)
+    fetch = getattr(settings.get("credential_provider"), "get_credentials", None)
+    if fetch is None:
+        return [redis_py.text_of(settings.get(name) or "") for name in ("username", "password")]
+    try:
+        return [redis_py.text_of(part) for part in fetch()]
+    except Exception:  # probably the error that the client has just raised
+        return ()
+
+
+async def _credentials(client: object) -> Sequence[str]:
+    provider = redis_py.settings_of(client).get("credential_provider")
+    fetch = getattr(provider, "get_credentials_async", None) or getattr(provider, "get_credentials", None)
+    if fetch is None:
+        return _credentials_sync(client)
+    try:
+        return [redis_py.text_of(part) for part in await awaited(fetch)]
+    except Exception:
+        return ()
