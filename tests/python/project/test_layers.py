@@ -196,7 +196,7 @@ FLOORS = [
     {"fence"},
     {"_session"},
     {"_transport", "losses"},
-    {"arguments", "exceptions", "_log", "_compat", "owner"},
+    {"arguments", "exceptions", "_keys", "_log", "_compat", "owner"},
     {"_core"},
 ]
 
