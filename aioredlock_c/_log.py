@@ -1,14 +1,39 @@
-"""The log of this package."""
+"""The package's logger."""
 
 from __future__ import annotations
 
+import functools
 import logging
 
-log = logging.getLogger("aioredlock_c")
+from ._background.loop import BackgroundLoop
+from ._compat.asyncio import running_loop
+
+_public_logger = logging.getLogger("aioredlock_c")
+
+
+class _ForwardingLogger(logging.Logger):
+    """Create records and pass them to the logger that the application configures.
+
+    Records from the I/O thread and the watchdog thread go through the callback thread: a handler that blocked one of
+    those two would delay every lock in the process.
+    """
+
+    def isEnabledFor(self, level: int) -> bool:  # noqa: N802
+        return _public_logger.isEnabledFor(level)
+
+    def handle(self, record: logging.LogRecord) -> None:
+        loop = running_loop()
+        if isinstance(loop, BackgroundLoop):
+            loop.offload(functools.partial(_public_logger.handle, record))
+        else:
+            _public_logger.handle(record)
+
+
+log: logging.Logger = _ForwardingLogger(_public_logger.name)
 
 
 def printable(text: object) -> str:
-    """A text from outside, without what could break a log line."""
+    """Escape the characters in untrusted text that could break a log line."""
     return "".join(
         char if char.isprintable() else char.encode("unicode_escape").decode() for char in str(text)
     )

@@ -1,13 +1,19 @@
-"""What we ask of event loops, asyncio's and others."""
+"""Event loop helpers, and workarounds for what asyncio has no public interface for."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
+import logging
 import random
+import selectors
 import sys
-from collections.abc import Coroutine
-from typing import Any, TypeVar
+import types
+import weakref
+from asyncio.selector_events import BaseSelectorEventLoop
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
+from typing import TypeVar
 
 if sys.version_info >= (3, 11):
     from asyncio import timeout as timeout
@@ -21,17 +27,26 @@ T = TypeVar("T")
 jitter = random.SystemRandom()
 
 
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the running event loop, or None. The public function raises instead, which is slow on a hot path."""
+    return asyncio._get_running_loop()
+
+
 def start_task(
-    loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T], **options: Any
+    loop: asyncio.AbstractEventLoop, coroutine: Coroutine[object, None, T], *, name: str | None = None
 ) -> asyncio.Task[T]:
-    """In a context of its own: it must not keep the caller's alive. Without the loop's task factory: an eager one would
-    run the coroutine within this call."""
-    task: Any = asyncio.Task
-    return contextvars.Context().run(task, coroutine, loop=loop, **options)
+    """Start an internal task in an empty context, so that it does not keep the caller's context alive.
+
+    The loop's task factory is bypassed: an eager factory would run the coroutine inside this call.
+    """
+    return contextvars.Context().run(lambda: asyncio.Task(coroutine, loop=loop, name=name))
 
 
 def report(loop: asyncio.AbstractEventLoop, error: BaseException, message: str) -> None:
-    """What nobody awaits: to the loop's exception handler; KeyboardInterrupt and SystemExit leave the loop."""
+    """Pass an error that no caller awaits to the loop's exception handler.
+
+    KeyboardInterrupt and SystemExit are raised from the loop instead.
+    """
     if isinstance(error, Exception):
         loop.call_exception_handler({"message": message, "exception": error})
     else:
@@ -40,3 +55,92 @@ def report(loop: asyncio.AbstractEventLoop, error: BaseException, message: str) 
 
 def _raise(error: BaseException) -> None:
     raise error
+
+
+# ---- creating a loop ----
+
+
+class _QuietConstructor(BaseSelectorEventLoop):
+    _make_self_pipe: Callable[[], None]
+
+    def __init__(self, selector: selectors.BaseSelector) -> None:
+        if not logging.getLogger("asyncio").isEnabledFor(logging.DEBUG):
+            super().__init__(selector)
+            return
+        asyncio.BaseEventLoop.__init__(self)
+        self._selector = selector
+        self._transports = weakref.WeakValueDictionary[int, asyncio.BaseTransport]()
+        self._make_self_pipe()
+
+
+class QuietEventLoop(asyncio.SelectorEventLoop, _QuietConstructor):
+    """A selector event loop whose constructor does not log "Using selector" at DEBUG level.
+
+    A log handler that takes a synchronous lock needs the I/O thread's loop, so creating that loop would recurse
+    without end. asyncio's private attributes are set only if the record would be logged.
+    """
+
+
+# ---- loop shutdown ----
+
+
+def on_loop_shutdown(callback: Callable[[], Awaitable[None]]) -> ShutdownHook:
+    """Await `callback()` when the running loop shuts down. The caller must keep the returned hook alive.
+
+    asyncio has no shutdown callback. But runners call `loop.shutdown_asyncgens()`, so the hook is a suspended
+    asynchronous generator with the callback in its `finally` clause.
+    """
+    return ShutdownHook(callback)
+
+
+class ShutdownHook:
+    """The handle that `on_loop_shutdown` returns.
+
+    Attributes:
+        too_late: The loop has already begun to shut down, and will not run the callback.
+    """
+
+    def __init__(self, callback: Callable[[], Awaitable[None]]) -> None:
+        self.too_late = False
+        self._armed = True
+        self._generator = generator = self._wait(callback)
+        assert isinstance(generator, types.AsyncGeneratorType)
+        name, generator.__qualname__ = generator.__qualname__, _ShutdownDetector()
+        try:
+            first_step = generator.asend(None)  # registers the generator with the loop
+        except _AlreadyShutDownError:
+            self.too_late = True
+            first_step = generator.asend(None)
+        generator.__qualname__ = name
+        with contextlib.suppress(StopIteration):
+            first_step.send(None)
+
+    async def _wait(self, callback: Callable[[], Awaitable[None]]) -> AsyncGenerator[None, None]:
+        try:
+            yield
+        finally:
+            if self._armed:
+                self._armed = False
+                await callback()
+
+    def cancel(self) -> None:
+        """Remove the hook, unless its callback has started."""
+        if self._armed:
+            self._armed = False
+            with contextlib.suppress(StopIteration):
+                self._generator.aclose().send(None)
+
+
+class _AlreadyShutDownError(Exception):
+    pass
+
+
+class _ShutdownDetector(str):
+    """A generator name that raises when it is formatted.
+
+    A loop that has shut down its generators warns about each new one, by name. On uvloop that is the only sign of
+    this state. Raising detects it and prevents the warning, without touching the process's warning filters.
+    """
+
+    def __str__(self) -> str:
+        raise _AlreadyShutDownError

@@ -13,6 +13,7 @@ import os
 import weakref
 from typing import TYPE_CHECKING, Any
 
+from .. import _process
 from .._compat.asyncio import report
 from .._core import Lock, _leak, _session_of
 from .._core import Session as Core
@@ -81,7 +82,7 @@ class Session(Core, asyncio.BufferedProtocol):
 
     def _watch(self) -> None:
         if self.route.has_standby:
-            watchdog.look()
+            watchdog.wake()
         else:
             log.info(
                 "locks over a relay: a busy lock is polled for, and a blocked event loop renews no lease"
@@ -129,18 +130,18 @@ class Session(Core, asyncio.BufferedProtocol):
 
     async def _open(self, questions: int = 2) -> Link:
         """One dial: a connection that serves. questions: so many may be asked for a queue at the cost of their life."""
-        forks = watchdog.forks()
+        forks = _process.fork_count()
         link: Link = await self.route.dial(self)
         if link.reader is None:  # a relay's
             return link
         if self.route.address is not None:
-            watchdog.look()  # it watches for another server
+            watchdog.wake()  # it watches for another server
         try:
             channel = await can_queue(link, self.route, self._name, questions > 0)
         except BaseException:
             link.transport.abort()
             raise
-        if channel is not None and forks == watchdog.forks():
+        if channel is not None and forks == _process.fork_count():
             return link._replace(channel=channel)
         reset(link.transport, shared=True)  # perhaps with a child that was forked meanwhile
         return await self._open(questions - (channel is None))
@@ -258,7 +259,7 @@ class Session(Core, asyncio.BufferedProtocol):
     def _inherited(self) -> None:
         """This process is a child: the socket is the parent's. It is silenced here, and nothing is ever finalized:
         closing a transport would make the parent's loop deaf."""
-        watchdog.forget()
+        _process.abandon_services()
         socket = None if self._link is None else self._link.transport.get_extra_info("socket")
         if socket is not None and socket.fileno() >= 0:
             null = os.open(os.devnull, os.O_RDWR)

@@ -8,21 +8,21 @@ loop runs again. It needs the GIL: a single call of C code that keeps it for lon
 from __future__ import annotations
 
 import asyncio
-import atexit
 import contextlib
 import functools
-import itertools
 import math
-import os
-import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from .. import _process
+from .._background.callbacks import run_later
+from .._background.loop import BackgroundLoop
 from .._compat import gevent
 from .._compat.asyncio import jitter, timeout
-from .._core import Session, _call_pending, _forked, _leak, _scripts, _sessions
+from .._compat.cpython import leak
+from .._core import Session, _scripts, _sessions
 from .._log import log
 from .._transport.base import Route
 from .._transport.resp import Link, Refusal, ask
@@ -37,66 +37,77 @@ BLOCKED = 0.1  # seconds: a loop that takes longer to run a callback is blocked
 Lease = tuple[bytes, bytes, bytes, int, int]
 
 
-class _Standby:
-    """The thread, from its start to its end."""
+class _WatchdogLoop(BackgroundLoop):
+    """An event loop that needs no greenlets: none would be scheduled on the watchdog's system thread."""
+
+    async def getaddrinfo(
+        self, host: bytes | str | None, port: bytes | str | int | None, **hints: int
+    ) -> list[gevent.AddressInfo]:
+        return await gevent.getaddrinfo(host, port, **hints)
+
+    def offload(self, callback: Callable[[], object]) -> None:
+        if not gevent.are_greenlets():
+            return run_later(callback)
+        for session in _sessions():  # their loops run on the application's thread
+            if session.loop.is_running():
+                with contextlib.suppress(RuntimeError):  # closed just now
+                    session.loop.call_soon_threadsafe(run_later, callback)
+                    return
+
+
+class _Watchdog:
+    """One run of the thread, until a fork or exit."""
 
     def __init__(self) -> None:
-        self._loop = gevent.Loop() if gevent.are_greenlets() else asyncio.SelectorEventLoop()
-        self._wanted = asyncio.Event()
-        self._tasks: dict[object, asyncio.Task[None]] = {}  # of sessions, and of their routes
-        self._main: asyncio.Task[None]
-        self._thread: Any = None
-        self._is_started = False
-        self._runs = itertools.count()
+        self._loop = _WatchdogLoop(gevent.native_selector())
+        self._wakeup = asyncio.Event()
+        self._tasks: dict[object, asyncio.Task[None]] = {}  # by session or route
+        self._thread: gevent.NativeThread | None = None
+        self._started = False
+        self._stopping = False
+        self._claimed = gevent.native_lock()  # by the thread that runs the loop
 
-    def look(self) -> None:
-        """Has it look at once; from any thread. The first call starts it.
+    def wake(self) -> None:
+        """Make the thread check all sessions now. If a signal interrupts its start, the next call completes it.
 
-        Raises RuntimeError where there can be no thread, and what a signal's handler raises meanwhile: the next call
-        then does what is left to do.
+        Raises:
+            RuntimeError: The thread cannot be started.
         """
-        if not self._is_started and not self._loop.is_running():
-            make: Any = gevent.Thread if gevent.are_greenlets() else threading.Thread
-            self._thread = make(target=self._run, name="aioredlock_c standby", daemon=True)
-            handled = sys.exc_info()[1]
+        if not self._started and not self._claimed.locked():
+            self._thread = gevent.NativeThread(self._run, "aioredlock_c standby")
             try:
                 self._thread.start()
-            except RuntimeError as error:
-                if error.__context__ is not handled:  # a handler has raised that, and threading this one
-                    raise error.__context__ from None  # type: ignore[misc]
+            except RuntimeError:
                 self._loop.close()
                 raise
-        self._is_started = True
-        self._loop.call_soon_threadsafe(self._wanted.set)
+        self._started = True
+        self._loop.call_soon_threadsafe(self._wakeup.set)
 
     def stop(self) -> None:
-        """Returns when the thread has ended."""
-        if self._thread is None:
-            return
-        self._loop.call_soon_threadsafe(lambda: self._main.cancel())
-        if self._thread.ident is not None:
-            self._thread.join(LIMIT)
-        if self._thread.is_alive():
-            _leak(self)  # the child of a fork must not close its loop
+        """End the thread and wait for it."""
+        self._stopping = True
+        with contextlib.suppress(RuntimeError):  # the thread has already closed its loop
+            self._loop.call_soon_threadsafe(self._wakeup.set)
+        if self._thread is not None:
+            self._thread.join(_process.JOIN_TIMEOUT)
+        if not self._loop.is_closed():
+            leak(self)
 
     def _run(self) -> None:
-        if next(self._runs) > 0:  # a start was interrupted when the thread was there already
-            return
-        self._main = self._loop.create_task(self._work())
-        with contextlib.suppress(asyncio.CancelledError):
-            self._loop.run_until_complete(self._main)
-        self._loop.close()
+        if self._claimed.acquire(blocking=False):  # an interrupted start may have left a second thread
+            self._loop.run_until_complete(self._work())
+            self._loop.close()
 
     async def _work(self) -> None:
         try:
-            while True:
-                self._wanted.clear()
-                timer = self._loop.call_later(self._start_tasks(), self._wanted.set)
-                await self._wanted.wait()
+            while not self._stopping:
+                self._wakeup.clear()
+                timer = self._loop.call_later(self._start_tasks(), self._wakeup.set)
+                await self._wakeup.wait()
                 timer.cancel()
         finally:
             # Again, and all of them: before CPython 3.12 asyncio.wait_for may swallow a cancel, or leave its task.
-            while tasks := asyncio.all_tasks() - {self._main}:
+            while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
                 for task in tasks:
                     task.cancel()
                 await asyncio.wait(tasks, timeout=0.01)
@@ -126,7 +137,7 @@ class _Standby:
         del self._tasks[owner]
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("the standby thread failed", exc_info=error)
-        self._wanted.set()
+        self._wakeup.set()
 
     async def _keep(self, session: Session) -> None:
         """Renews what is overdue until the session's loop runs again, or nothing is left to renew."""
@@ -212,101 +223,54 @@ async def _renew_there(route: Route, refusal: str, command: tuple[Any, ...]) -> 
         link.transport.abort()
 
 
-# ---- the thread of this process ----
+class _WatchdogService:
+    """The watchdog's `_process.Service`."""
 
-_standby: _Standby | None = None
-_starting = threading.RLock()  # loops in several threads may want it at once
-_forking = False
-_forks = 0  # that this process has begun
-_over = 0  # how many it had begun when the last one was over
-_process = os.getpid()
-others: list[Any] = []  # threads of ours besides this one: they pause for forks, too
+    def __init__(self) -> None:
+        self._watchdog: _Watchdog | None = None
+        self._mutex = threading.RLock()  # loops in several threads may start the watchdog at once
 
+    def wake(self) -> None:
+        with self._mutex:
+            if self._watchdog is None and _process.is_forking():
+                return
+            self._watchdog = self._watchdog or _Watchdog()
+            try:
+                self._watchdog.wake()
+            except RuntimeError:
+                self._watchdog = None
+                raise
 
-def look() -> None:
-    """A lease could be overdue earlier than the thread knows; starts the thread where there is none."""
-    global _standby
-    with _starting:
-        if _standby is None and _forking:
-            return
-        _standby = _standby or _Standby()
-        try:
-            _standby.look()
-        except RuntimeError as error:
-            _standby = None
-            log.warning(
-                "cannot start the standby thread: leases will not be renewed while the event loop is blocked (%s)",
-                error,
-            )
+    def pause(self) -> None:
+        self.stop()
 
+    def resume(self) -> None:
+        if _sessions():
+            wake()
 
-def forks() -> int:
-    """How often this process has forked so far, as far as Python knows."""
-    return _forks
+    def abandon(self) -> None:
+        leak(self._watchdog)
+        self._watchdog = None
+        self._mutex = threading.RLock()
 
-
-def _stop() -> None:
-    global _standby
-    with _starting:
-        standby, _standby = _standby, None
-    if standby is not None:
-        standby.stop()
+    def stop(self) -> None:
+        with self._mutex:
+            watchdog, self._watchdog = self._watchdog, None
+        if watchdog is not None:
+            watchdog.stop()
 
 
-def _before_fork() -> None:
-    """CPython warns of a fork while threads run, and rightly so."""
-    global _forking, _forks
-    _forks += 1
-    _forking = True
-    _stop()
-    for other in others:
-        other.pause()
+_service = _WatchdogService()
+_process.register(_service)
 
 
-def _after_fork_in_parent() -> None:
-    # CPython counts the threads after all hooks: the main thread starts ours when the fork is over. Another one does it
-    # at once: CPython warns of its fork anyhow, and the main one may be blocked.
-    global _over
-    _over = _forks
-    if threading.current_thread() is not threading.main_thread():
-        _go_on()
-
-
-def _go_on() -> None:
-    """A fork is over. The call may come late: within the next fork, or in a child, before its hook."""
-    global _forking
-    if os.getpid() != _process or _over != _forks:
-        return
-    _forking = False
-    for other in others:
-        other.resume()
-    if _sessions():
-        look()
-
-
-def forget() -> None:
-    """This process is a child: whatever ran in its parent does not run here."""
-    global _standby, _starting, _forking, _forks, _process
-    _process = os.getpid()
-    _starting = threading.RLock()
-    _leak([_standby, *others])  # their loops share descriptors with the parent's
-    _standby = None
-    others.clear()
-    _forking = False
-    _forks += 1
-
-
-def notice_fork(alone: bool = False) -> None:
-    """In a child: at once, while it is alone, or at its first lock if the server forks without Python's hooks, as uWSGI
-    does."""
-    if os.getpid() != _process:
-        forget()  # also where the parent has no session whose end would do that
-        _forked(alone)
-
-
-if sys.platform != "win32":
-    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork_in_parent)
-    os.register_at_fork(after_in_child=functools.partial(notice_fork, True))
-    # Not from within that function: CPython 3.13 makes pending calls at the next step in Python, which is there.
-    os.register_at_fork(after_in_parent=functools.partial(_call_pending, _go_on))
-atexit.register(_stop)
+def wake() -> None:
+    """Make the watchdog check all sessions now, and start its thread if necessary. Any thread may call this."""
+    _process.abandon_services()
+    try:
+        _service.wake()
+    except RuntimeError as error:
+        log.warning(
+            "cannot start the standby thread: leases will not be renewed while the event loop is blocked (%s)",
+            error,
+        )

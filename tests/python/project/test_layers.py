@@ -194,9 +194,12 @@ FLOORS = [
     {"lock", "redisson"},
     {"base"},
     {"fence"},
-    {"_session"},
+    {"_session", "_portal"},
     {"_transport", "losses"},
-    {"arguments", "exceptions", "_log", "_compat", "owner"},
+    {"arguments", "exceptions", "_log", "owner"},
+    {"_background"},
+    {"_process"},
+    {"_compat"},
     {"_core"},
 ]
 

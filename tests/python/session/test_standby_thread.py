@@ -238,7 +238,7 @@ for _ in range(10):
         thread.start()
     for thread in threads:
         thread.join()
-    watchdog._stop()
+    watchdog._service.stop()
 """
     run_clean(source, any_server.port, key)
 

@@ -1,0 +1,30 @@
+"""The event loop of the I/O thread and of the watchdog thread."""
+
+from __future__ import annotations
+
+import functools
+import selectors
+from collections.abc import Callable
+
+from .._compat.asyncio import QuietEventLoop
+from .._core import _monotonic
+from .callbacks import run_later
+
+
+class BackgroundLoop(QuietEventLoop):
+    """An event loop that runs no log handlers and ignores fake clocks."""
+
+    def __init__(self, selector: selectors.BaseSelector) -> None:
+        super().__init__(selector)
+        self.set_debug(False)  # debug mode logs from the loop's thread
+
+    def time(self) -> float:
+        """Return the system's clock. Leases expire in real time, even if freezegun has replaced `time.monotonic`."""
+        return _monotonic()
+
+    def offload(self, callback: Callable[[], object]) -> None:
+        """Run application code on the callback thread."""
+        run_later(callback)
+
+    def call_exception_handler(self, context: dict[str, object]) -> None:
+        self.offload(functools.partial(super().call_exception_handler, context))

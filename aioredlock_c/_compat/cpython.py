@@ -1,0 +1,72 @@
+"""Workarounds for the way CPython starts threads, forks and exits."""
+
+from __future__ import annotations
+
+import atexit
+import contextvars
+import functools
+import os
+import sys
+import threading
+from collections.abc import Callable
+
+from .._core import _call_pending, _leak
+
+
+def leak(*objects: object) -> None:
+    """Keep objects from ever being finalized, even at interpreter shutdown.
+
+    A forked child shares its parent's epoll instance: finalizing an inherited loop or transport would unregister the
+    parent's sockets. At exit, the finalizers of a running loop and its transports would emit ResourceWarnings.
+    """
+    _leak(objects)
+
+
+def start_thread(thread: threading.Thread) -> None:
+    """Start a thread that does not inherit the caller's context variables.
+
+    `Thread.start()` waits on a condition. If a signal handler raises during that wait, `threading` may replace the
+    exception with "RuntimeError: release unlocked lock". This function raises the handler's exception instead.
+
+    Raises:
+        RuntimeError: The process cannot start another thread.
+    """
+    already_handling = sys.exc_info()[1]
+    try:
+        contextvars.Context().run(thread.start)
+    except RuntimeError as error:
+        if error.__context__ is not None and error.__context__ is not already_handling:
+            raise error.__context__ from None
+        raise
+
+
+def call_after_fork_returns(callback: Callable[[], object]) -> None:
+    """Call `callback` on the parent's main thread after each `os.fork()`.
+
+    CPython counts threads after the fork hooks and warns if there are several, so a hook must not start one.
+    """
+    if sys.platform != "win32":
+        # The hook is not a Python function, because CPython 3.13 would make the pending call inside it.
+        os.register_at_fork(after_in_parent=functools.partial(_call_pending, callback))
+
+
+def call_after_exit_handlers(callback: Callable[[], object]) -> None:
+    """Call `callback` at exit, after all `atexit` handlers and while daemon threads still run.
+
+    `atexit` has no priorities, and handlers registered before ours run after it. But it drops its references to the
+    handlers only when all have run, so a handler's finalizer comes last.
+    """
+    atexit.register(_LastExitHandler(callback))
+
+
+class _LastExitHandler:
+    def __init__(self, callback: Callable[[], object]) -> None:
+        self._callback = callback
+        self._exiting = False  # multiprocessing discards a child's handlers without calling them
+
+    def __call__(self) -> None:
+        self._exiting = True
+
+    def __del__(self) -> None:
+        if self._exiting:
+            self._callback()

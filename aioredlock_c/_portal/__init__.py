@@ -1,0 +1,1 @@
+"""Run the operations of synchronous locks on a background event loop."""

@@ -1,0 +1,173 @@
+"""The I/O thread: one daemon thread per process, whose event loop serves all synchronous locks.
+
+Callers wait for no mutex here, because a signal handler may raise at any point or use a lock itself. If a start is
+interrupted, the next call completes it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import enum
+import sys
+import threading
+from asyncio import sleep  # applications' tests replace asyncio.sleep
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+
+from .. import _process
+from .._background.loop import BackgroundLoop
+from .._compat import gevent
+from .._compat.asyncio import report, start_task
+from .._compat.cpython import leak, start_thread
+from .._core import Session, _fork_generation, _sessions
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVarTuple, Unpack
+
+    Args = TypeVarTuple("Args")
+
+EXIT_TIMEOUT = 1.0  # seconds for the exit callbacks and pending releases together
+DRAIN_POLL_INTERVAL = 0.002  # seconds
+
+
+class _State(enum.Enum):
+    SERVING = enum.auto()  # a thread runs the loop, or is about to
+    PAUSED = enum.auto()  # for a fork; a new thread continues with the same loop
+    ABANDONED = enum.auto()  # the loop belongs to the parent process
+
+
+class _IOThread:
+    """The event loop and the thread that currently runs it."""
+
+    def __init__(self) -> None:
+        self._selector = gevent.cooperative_selector()
+        self.loop = BackgroundLoop(self._selector)
+        self.state = _State.SERVING
+        self.ident: int | None = None  # of the thread or greenlet, while it runs the loop
+        self._thread: threading.Thread | None = None
+        self._running = gevent.native_lock()
+
+    def start(self) -> None:
+        """Make sure that a thread runs the loop. If several start at once, all but one end."""
+        self.state = _State.SERVING
+        if not self.loop.is_running():
+            start_thread(threading.Thread(target=self._run, name="aioredlock_c sync", daemon=True))
+
+    def pause(self) -> None:
+        """End the thread and keep the loop."""
+        self.state = _State.PAUSED
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        if self._thread is not None and not on_io_thread():
+            self._thread.join(_process.JOIN_TIMEOUT)
+
+    def _run(self) -> None:
+        # Check again after the release: a thread that started just before it has given up.
+        while self.state is _State.SERVING and self._running.acquire(blocking=False):
+            self._thread, self.ident = threading.current_thread(), threading.get_ident()
+            while self.state is _State.SERVING:  # a stop may have been meant for the previous thread
+                with contextlib.suppress(BaseException):  # held locks depend on this thread
+                    gevent.run_forever(self.loop, self._selector)
+            self.ident = None
+            self._running.release()
+
+
+# Keyed by fork generation, so that a child never finds its parent's thread.
+_threads: dict[int, _IOThread] = {}
+_exit_callbacks: list[Callable[[], Awaitable[None]]] = []
+
+
+def io_loop() -> asyncio.AbstractEventLoop:
+    """Return the I/O thread's event loop, and start the thread if necessary.
+
+    Raises:
+        RuntimeError: The thread cannot be started, or the interpreter has already stopped its daemon threads.
+    """
+    if sys.is_finalizing():
+        raise RuntimeError(
+            "Cannot use a synchronous lock during interpreter shutdown: the I/O thread has stopped. "
+            "Use an atexit handler instead of a finalizer."
+        )
+    thread = _threads.get(_fork_generation()) or _create_thread()
+    if not thread.loop.is_running():
+        thread.start()
+    return thread.loop
+
+
+def on_io_thread() -> bool:
+    """Return whether the caller is the I/O thread (under gevent and eventlet, its greenlet)."""
+    thread = _threads.get(_fork_generation())
+    return thread is not None and thread.ident == threading.get_ident()
+
+
+def submit(callback: Callable[[Unpack[Args]], object], *args: Unpack[Args]) -> None:
+    """Run `callback(*args)` on the I/O thread, in a copy of the caller's context. Calls run in order.
+
+    Raises:
+        RuntimeError: See `io_loop`.
+    """
+    io_loop().call_soon_threadsafe(callback, *args)
+
+
+def on_exit(callback: Callable[[], Awaitable[None]]) -> None:
+    """Await `callback()` on the I/O thread after all `atexit` handlers, if this process has used the thread."""
+    _exit_callbacks.append(callback)
+
+
+def _create_thread() -> _IOThread:
+    _process.notice_fork()
+    created = contextvars.Context().run(_IOThread)  # the loop must not keep the caller's context alive
+    thread = _threads.setdefault(_fork_generation(), created)
+    if thread is not created:  # another thread or a signal handler was faster
+        created.loop.close()
+    return thread
+
+
+async def _drain(done: threading.Event) -> None:
+    """Run the exit callbacks and wait until the server has confirmed pending releases."""
+    loop = asyncio.get_running_loop()
+    for callback in _exit_callbacks:
+        try:
+            await callback()
+        except Exception as error:
+            report(loop, error, "could not release locks at exit")
+    await sleep(0)  # sessions write their commands in the next iteration
+    while any(session.loop is loop and _has_pending_commands(session) for session in _sessions()):
+        await sleep(DRAIN_POLL_INTERVAL)
+    done.set()
+
+
+def _has_pending_commands(session: Session) -> bool:
+    return session._is_busy() or (session._dialling and session._wants())
+
+
+class _IOService:
+    """The I/O thread's `_process.Service`."""
+
+    def pause(self) -> None:
+        if thread := _threads.get(_fork_generation()):
+            thread.pause()
+
+    def resume(self) -> None:
+        if thread := _threads.get(_fork_generation()):
+            thread.start()
+
+    def abandon(self) -> None:
+        for generation in _threads.keys() - {_fork_generation()}:
+            thread = _threads.pop(generation)
+            leak(thread)
+            thread.state = _State.ABANDONED
+            thread.loop.stop()  # a greenlet survives a fork
+
+    def stop(self) -> None:
+        """Drain, and keep serving: daemon threads hold their locks until the interpreter stops them."""
+        if thread := _threads.get(_fork_generation()):
+            leak(thread, _sessions())
+            done = threading.Event()
+            with contextlib.suppress(RuntimeError):  # CPython 3.12 starts no threads at exit
+                submit(lambda: leak(start_task(thread.loop, _drain(done))))
+                done.wait(EXIT_TIMEOUT)
+
+
+_process.register(_IOService())

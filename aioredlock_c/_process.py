@@ -1,0 +1,117 @@
+"""Take the package's background threads through forks and interpreter exit."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from typing import Protocol
+
+from ._compat.cpython import call_after_exit_handlers, call_after_fork_returns
+from ._core import _fork_generation, _forked
+
+JOIN_TIMEOUT = 1.0  # seconds that a fork waits for each thread to end
+
+
+class Service(Protocol):
+    """A background thread that starts on demand. Every method may be called when it is not running."""
+
+    def pause(self) -> None:
+        """End the thread before a fork: the child would inherit its mutexes in a locked state."""
+
+    def resume(self) -> None:
+        """Continue in the parent after a fork."""
+
+    def abandon(self) -> None:
+        """Forget the parent's work in a forked child, without closing anything that the parent uses."""
+
+    def stop(self) -> None:
+        """Finish pending work at exit, within a time limit. All `atexit` handlers have run."""
+
+
+_services: list[Service] = []
+_generation = _fork_generation()  # of the process that the services' state belongs to
+_forks_started = 0
+_forks_finished = 0
+_forking = False
+
+
+def register(service: Service) -> None:
+    """Add a service. Services pause in the order of registration, and stop in reverse order."""
+    _services.append(service)
+
+
+def fork_count() -> int:
+    """Return a number that changes with every fork, in the parent and in the child."""
+    return _forks_started
+
+
+def is_forking() -> bool:
+    """Return whether the services are paused for a fork."""
+    return _forking
+
+
+def notice_fork() -> None:
+    """Abandon the parent's services and sessions if this is a child that has not done so yet.
+
+    Call this before using a service: servers such as uWSGI fork without running Python's hooks.
+    """
+    if _generation != _fork_generation():
+        abandon_services()
+        _forked(False)
+
+
+def abandon_services() -> None:
+    """Abandon the parent's services, once per forked child."""
+    global _generation, _forking, _forks_started
+    if _generation != _fork_generation():
+        _generation = _fork_generation()
+        _forking = False
+        _forks_started += 1
+        for service in _services:
+            service.abandon()
+
+
+def _before_fork() -> None:
+    global _forking, _forks_started
+    notice_fork()
+    _forks_started += 1
+    _forking = True
+    for service in _services:
+        service.pause()
+
+
+def _after_fork_in_child() -> None:
+    abandon_services()
+    _forked(True)
+
+
+def _after_fork_in_parent() -> None:
+    global _forks_finished
+    _forks_finished = _forks_started
+    # Do not wait for the main thread, which may be blocked. CPython warns about another thread's fork in any case.
+    if threading.current_thread() is not threading.main_thread():
+        _resume()
+
+
+def _resume() -> None:
+    global _forking
+    # The main thread's call may come late: during the next fork, or in a child before its hook.
+    if _generation == _fork_generation() and _forks_finished == _forks_started:
+        _forking = False
+        for service in _services:
+            service.resume()
+
+
+def _stop() -> None:
+    notice_fork()
+    for service in reversed(_services):
+        service.stop()
+
+
+if sys.platform != "win32":
+    os.register_at_fork(
+        before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
+    )
+call_after_fork_returns(_resume)
+call_after_exit_handlers(_stop)
