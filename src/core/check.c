@@ -12,13 +12,13 @@ struct count {
 
 static void check_waiters(const struct arl_waitq *queue, struct count *count)
 {
-    uint32_t waiting = 0, once = 0;
+    uint32_t waiting = 0, last_attempts = 0;
     ARL_EACH (const struct arl_handle, handle, &queue->waiters) {
         assert(handle->state == ARL_WAITING && handle->queue == queue);
-        once += handle->limit == ARL_ONCE;
+        last_attempts += handle->last_attempt;
         waiting++;
     }
-    assert(waiting == queue->waiting && once == queue->once);
+    assert(waiting == queue->waiting && last_attempts == queue->last_attempts);
     count->waiting += waiting;
 }
 
@@ -69,7 +69,7 @@ void arl_check(const struct arl_engine *engine)
     assert(queues == engine->table.count);
     assert(count.waiting == engine->status.waiting && count.held == engine->status.held);
     assert(count.left == engine->left);
-    assert(engine->connected || arl_outbox_first(&engine->outbox, ARL_NEVER) == NULL);
+    assert(engine->connected || arl_outbox_first(&engine->outbox, false, ARL_NEVER) == NULL);
     uint32_t in_flight = 0;
     ARL_EACH (const struct arl_request, request, &engine->outbox.unanswered)
         in_flight += request->weight;

@@ -21,6 +21,10 @@ void arl_leave_alone(struct arl_engine *engine, struct arl_waitq *queue, arl_ns 
  * answer. */
 void arl_leave_open(struct arl_token *token, arl_ns opening, arl_ns now);
 
+/* K is to go to the next local waiter: a RELEASE, which bypasses the server's queue, with that waiter's TRY
+ * right behind it. */
+void arl_leave_to_successor(struct arl_token *token);
+
 /* `releaser` gets the answer. Without one it ends when K must have expired, when the client would give up, or
  * when the release is deferred: whichever is first. */
 void arl_leave_report_to(struct arl_engine *engine, struct arl_token *token, struct arl_handle *releaser,

@@ -16,6 +16,11 @@ void arl_slice_init(struct arl_slice *slice)
 
 void arl_slice_begin(struct arl_slice *slice, arl_ns now)
 {
+    if (slice->continues) {
+        slice->continues = false;
+        arl_slice_handed_off(slice);
+        return;
+    }
     if (slice->paused)
         slice->length = arl_ns_min(slice->length / 10 * 13, LAST);
     slice->paused = false;

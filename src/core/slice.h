@@ -10,6 +10,7 @@ struct arl_slice {
     uint32_t holds;  /* tasks that got K in the current or the latest slice; at least 1 */
     bool waited;     /* K was somebody's when it was first asked for */
     bool paused;     /* the last slice was followed by a pause, and K not asked for since */
+    bool continues;  /* the next lease is a hand-off through the server, and belongs to this slice */
 };
 
 void arl_slice_init(struct arl_slice *slice);

@@ -7,7 +7,7 @@
 
 #include "core/arl.h"
 
-#define RESP_KEY_MAX 3072       /* bytes of a whole key on the server */
+#define RESP_KEY_MAX 81920      /* bytes of a whole key on the server: a name of 64 KiB, and prefixes */
 #define RESP_LABEL_MAX 256      /* bytes of an owner's label */
 #define RESP_QUEUE ":arl-queue" /* behind a key: its queue on the server; nobody names data of his own so */
 #define RESP_TOKEN_LENGTH 36    /* characters of a uuid's text */
@@ -50,10 +50,9 @@ size_t resp_value(const struct resp_buffer *out, const uint8_t token[ARL_TOKEN_S
 /* Room for `more` bytes. 0, or ARL_ENOMEM with the buffer unchanged. */
 int resp_reserve(struct resp_buffer *buffer, size_t more);
 
-/* A string as a command's word; the name of a key's queue; the number of a channel as its name has it, 16
+/* A string as a command's word; the number of a channel as its name has it, 16
  * digits. Return where the next one goes. */
 char *resp_put_string(char *at, const char *bytes, size_t length);
-char *resp_put_queue(char *at, const struct resp_buffer *out, const char *key, size_t length);
 char *resp_put_channel(char *at, uint64_t listener);
 
 #endif

@@ -42,9 +42,9 @@ static void a_longer_ttl_is_asked_for_at_once(void **state)
     assert_int_equal(lease.renew_at, ARL_SECOND);
     arl_lease_pass(&lease, 11 * ARL_SECOND, false, &dice,
                    2 * ARL_SECOND); /* a fixed one begins with all of its time */
-    assert_int_equal(arl_lease_ask(&lease), 11 * ARL_SECOND);
+    assert_int_equal(arl_lease_ask(&lease, 0), 11 * ARL_SECOND);
     arl_lease_pass(&lease, 9 * ARL_SECOND, false, &dice, ARL_SECOND / 10);
-    assert_int_equal(arl_lease_ask(&lease), ARL_MS);
+    assert_int_equal(arl_lease_ask(&lease, 0), ARL_MS);
 }
 
 static void standby_has_its_limits(void **state)

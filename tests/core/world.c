@@ -92,7 +92,8 @@ static void note(struct world *world, const char *format, ...)
 
 static void note_command(struct world *world, const struct arl_command *command)
 {
-    static const char *const verbs[] = {"TRY", "RENEW", "RELEASE", "JOIN", "STAY", "LEAVE"};
+    static const char *const verbs[] = {"TRY", "RENEW", "RELEASE", "JOIN", "STAY", "LEAVE", "CHECK"};
+    memcpy(world->written[command->token[0]], command->token, ARL_TOKEN_SIZE);
     note(world, "%s t%d %lld%s", verbs[command->verb], command->token[0], (long long)(command->ttl / ARL_MS),
          command->whole ? " whole" : "");
 }
@@ -177,9 +178,8 @@ struct arl_handle *world_hold(struct world *world, const struct arl_want *want, 
 
 void world_push(struct world *world, int number)
 {
-    uint8_t token[ARL_TOKEN_SIZE] = {[0] = (uint8_t)number, [6] = 0x80, [8] = 0x80};
     world_drain(world);
-    arl_push(world->engine, "k", 1, number != 0 ? token : NULL, world->now);
+    arl_push(world->engine, "k", 1, number != 0 ? world->written[(uint8_t)number] : NULL, world->now);
 }
 
 void world_run(struct world *world, int ms)

@@ -20,6 +20,7 @@ struct world {
     struct arl_engine *engine;
     arl_ns now; /* ns; 0 ms of a trace is world_open */
     int tokens;
+    uint8_t written[256][ARL_TOKEN_SIZE]; /* each token as its commands had it, by its number */
     bool no_entropy;
     long blocks;                     /* of memory that are out */
     long fail_after;                 /* so many allocations succeed, then all fail; -1: never */

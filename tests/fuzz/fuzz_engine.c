@@ -67,6 +67,14 @@ static void acquire(struct owner *owner, struct fuzz_input *input, struct arl_ha
         *handle = NULL;
 }
 
+static void extend(struct owner *owner, struct arl_handle *handle, unsigned seconds)
+{
+    if (seconds % 2 == 0)
+        (void)arl_extend_by(owner->engine, handle, seconds * ARL_SECOND, owner->now);
+    else
+        (void)arl_extend(owner->engine, handle, seconds * ARL_SECOND, owner->now);
+}
+
 static void use(struct owner *owner, struct fuzz_input *input, struct arl_handle **handle)
 {
     switch (*handle == NULL ? 7 : fuzz_below(input, 7)) {
@@ -80,7 +88,7 @@ static void use(struct owner *owner, struct fuzz_input *input, struct arl_handle
         (void)arl_release(owner->engine, *handle, owner->now);
         break;
     case 3:
-        (void)arl_extend(owner->engine, *handle, 1 + fuzz_byte(input) * ARL_SECOND, owner->now);
+        extend(owner, *handle, fuzz_byte(input));
         break;
     case 4:
         arl_drop(owner->engine, *handle, owner->now);
@@ -102,8 +110,9 @@ static void use(struct owner *owner, struct fuzz_input *input, struct arl_handle
 
 static void answer(struct owner *owner, struct fuzz_input *input)
 {
-    static const int8_t values[ARL_VERBS][4] = {{0, 1, 0, 1},    {-1, 0, 1, 1},   {-1, 0, 1, 1},
-                                                {-2, -1, 0, 50}, {-2, -1, 0, 50}, {-3, 0, 1, 2}};
+    static const int64_t values[ARL_VERBS][4] = {
+        {0, 1, 0, 1},    {-1, 0, 1, 1}, {-1, 0, 1, 1},           {-2, -1, 0, 50},
+        {-2, -1, 0, 50}, {-3, 0, 1, 2}, {-1, 1, 5000, INT64_MAX}};
     if (owner->count == 0)
         return;
     size_t place = fuzz_byte(input) % owner->count;

@@ -12,10 +12,10 @@
 #define SPELLED_MAX 32768
 #define STREAM_MAX 262144     /* bytes, repetitions included */
 #define REPLIES_MAX 1024      /* that are compared between two ways of cutting */
-#define HEAP_MAX (192 * 1024) /* of one reader: hiredis doubles its buffer as it grows */
+#define HEAP_MAX (512 * 1024) /* of one reader: hiredis doubles its buffer as it grows */
 
 /* A reply is at most all its elements at their largest, headers included. */
-#define ITEM_MAX ((size_t)(RESP_ELEMENTS_MAX + 1) * (RESP_BULK_MAX + RESP_LINE_MAX + 4))
+#define ITEM_MAX ((size_t)(RESP_ELEMENTS_MAX + 1) * (RESP_PUSH_MAX + RESP_LINE_MAX + 4))
 
 /* The sanitizers' count of the heap; not there in other builds. */
 size_t __sanitizer_get_current_allocated_bytes(void) __attribute__((weak));
@@ -98,7 +98,7 @@ struct answers {
 static enum arl_verb awaited(const struct plan *plan, size_t reply)
 {
     unsigned fixed = plan->verbs & 7;
-    if (fixed <= ARL_VERBS)
+    if (fixed < ARL_VERBS)
         return (enum arl_verb)fixed;
     return (enum arl_verb)((reply * (plan->verbs >> 3) + reply / 3) % (ARL_VERBS + 1));
 }
@@ -116,7 +116,7 @@ static void note(struct answers *answers, int item, const struct resp_answer *an
     size_t length = item == RESP_PUSH ? answer->key_length : answer->error_length;
     uint32_t sum = sum_of(0, text, length);
     FUZZ_CHECK(answer->outcome >= ARL_ANSWERED && answer->outcome <= ARL_UNSURE);
-    FUZZ_CHECK(length <= (item == RESP_PUSH ? RESP_BULK_MAX : RESP_LINE_MAX));
+    FUZZ_CHECK(length <= (item == RESP_PUSH ? RESP_PUSH_MAX : RESP_LINE_MAX));
     FUZZ_CHECK(text != NULL || length == 0);
     if (item == RESP_PUSH && answer->token != NULL)
         sum = sum_of(sum, answer->token, ARL_TOKEN_SIZE);

@@ -79,8 +79,12 @@ static void queues_of_a_cluster(void **state)
     struct resp_buffer buffer = {.memory = &memory, .cluster = true};
     char name[64];
     for (size_t i = 0; i < sizeof(rows) / sizeof(*rows); i++) {
-        *resp_put_queue(name, &buffer, rows[i].key, strlen(rows[i].key)) = '\0';
-        assert_string_equal(name, rows[i].name);
+        const struct arl_command join = {
+            .verb = ARL_JOIN, .key = rows[i].key, .key_length = strlen(rows[i].key), .token = token};
+        assert_int_equal(resp_format(&buffer, &join), 0);
+        snprintf(name, sizeof(name), "$%zu\r\n%s\r\n$4\r\nJOIN", strlen(rows[i].name), rows[i].name);
+        assert_non_null(memmem(buffer.data, buffer.length, name, strlen(name)));
+        buffer.length = 0;
     }
     struct arl_command command = {
         .verb = ARL_STAY, .key = "k", .key_length = 1, .token = token, .listener = 0xA1, .ttl = 7 * ARL_MS};

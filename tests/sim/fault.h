@@ -30,10 +30,12 @@ enum fault_kind {
     FAULT_BREAK_QUEUE, /* the queue on the server is deleted, or is another type from now on, or holds junk */
     FAULT_KILL,        /* a process dies; another takes its place */
     FAULT_CLOSE,       /* a loop shuts down; another takes its place */
+    FAULT_PROLONG,     /* others give a key a longer TTL */
     FAULT_SAFE_KINDS,
     /* unsafe */
     FAULT_DELETE = FAULT_SAFE_KINDS, /* a key is deleted by others */
     FAULT_OVERWRITE,                 /* .. set without asking */
+    FAULT_SHORTEN,                   /* .. given a shorter TTL */
     FAULT_CHANGE_TYPE,               /* .. replaced by another type */
     FAULT_EMPTY,                     /* the server restarts with nothing */
     FAULT_GO_BACK,                   /* failover to a copy that is behind, at times without the queues */

@@ -97,6 +97,7 @@ static void judge_task(struct sim *sim, const struct process *process, const str
         (sim->plan.safe || should_know(sim, process, task->key)))
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, but k%d has %u", process->index,
                   task->index, token, task->key, sim->server.keys[task->key].token);
+    judge_timed_holder(sim, task);
     if (ledger_token(&sim->ledger, token)->lost)
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, which was reported lost", process->index,
                   task->index, token);
@@ -112,7 +113,7 @@ void judge_settled(struct sim *sim, struct process *process)
 void judge_renewed(struct sim *sim, const struct process *process, const struct message *message)
 {
     const struct server_answer *answer = &message->answer;
-    if (answer->outcome == ARL_ANSWERED && answer->value != 1 &&
+    if (answer->outcome == ARL_ANSWERED && answer->value <= 0 &&
         judge_believer(sim, message->command.token) != NULL)
         sim_blame(sim, JUDGE_BELIEF, "p%d: believes in token %u, but was told that k%d is not its own",
                   process->index, message->command.token, message->command.key);
@@ -166,6 +167,7 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
 {
     bool lost = event->cause == ARL_LOST, reason = lost || event->cause == ARL_NOT_OWNED;
     int process = task->process->index;
+    judge_timed_event(sim, task, event);
     if (event->kind == ARL_EVENT_EXTENDED) {
         if (!task->extending)
             sim_blame(sim, JUDGE_BELIEF, "p%d.%d: an answer to no extension", process, task->index);

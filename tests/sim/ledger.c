@@ -27,11 +27,11 @@ uint32_t ledger_draw(struct sim *sim, int process, int incarnation)
     *token = (struct token){.process = process, .incarnation = incarnation, .taken_at = ARL_NEVER};
     uint64_t word = dice_word(&sim->dice);
     memcpy(token->id, &number, sizeof(number)); /* so that it is found again, and unique */
-    memcpy(token->id + 8, &word, sizeof(word));
+    memcpy(token->id + 7, &word, sizeof(word));
     return number;
 }
 
-/* The core sets a uuid's version and variant in bytes 6 and 8. */
+/* The core sets a uuid's version, mark and variant in bytes 6 to 8. */
 uint32_t ledger_find(const struct sim *sim, const uint8_t id[ARL_TOKEN_SIZE])
 {
     uint32_t number;

@@ -23,8 +23,10 @@ struct task {
     int key;
     enum stage stage;
     struct arl_handle *handle;
-    bool extending;      /* an extension was asked for and not answered */
-    struct alarm next;   /* the task runs */
+    bool extending;     /* an extension was asked for and not answered */
+    bool checked;       /* a plain CHECK of this hold was answered */
+    arl_ns added_until; /* ns, true: K's expiry after the unanswered arl_extend_by calls; 0: there are none */
+    struct alarm next;  /* the task runs */
     struct alarm cancel; /* somebody cancels it */
     arl_ns hold_until;   /* ns, true */
     arl_ns asked_at;     /* ns, true: when it began to wait for the lock, or for its release */

@@ -116,6 +116,9 @@ def test_an_earlier_release_shares_keys_with_ours(run, any_server, key, tmp_path
                 await check_count(peer, client, key)
                 if queues:
                     await check_turns(peer, client, Lock(client, key), "Lock(client, key)", queues)
+                    await check_turns(
+                        peer, client, Lock(client, key, 3600), "Lock(client, key, 3600)", queues
+                    )
                 if "6e18bed" in includes:
                     await check_fencing_tokens(peer, client, key)
                     await check_permits(peer, client, key)

@@ -1,0 +1,125 @@
+/* judge_timed.c - a timed lock of today's core follows the server, whatever others do to its key. */
+#include "sim.h"
+
+#define LOSS_REPORTED_IN (4 * ARL_SECOND)
+#define DEL_SEEN_IN (500 * ARL_MS)
+#define LAST_ATTEMPT_WITHIN (40 * ARL_MS)
+#define EXTENSION_SEEN_IN (120 * ARL_MS) /* before the limit */
+
+static bool is_timed(const struct task *task)
+{
+    return task->process->core == &core_today && !task->want.renewed;
+}
+
+/* Time limits apply only where commands have been answered promptly since well before `since`. */
+static bool is_prompt(const struct sim *sim, const struct process *process, arl_ns since)
+{
+    since -= 2 * ARL_SECOND;
+    return sim->plan.delays == DELAYS_NONE && sim->plan.delay <= ARL_MS && process->slow_link_until < since &&
+           judge_is_undisturbed(sim, process, since);
+}
+
+/* Has the task's key been free since then, in a schedule with timed locks only? */
+static bool was_available(const struct sim *sim, const struct task *task, arl_ns since)
+{
+    const struct server_key *key = &sim->server.keys[task->key];
+    return sim->plan.timed == 100 && key->token == LEDGER_NOBODY && !key->other_type &&
+           sim->records[task->key].since <= since && is_prompt(sim, task->process, since);
+}
+
+void judge_check_written(struct sim *sim, const struct server_command *command)
+{
+    const struct task *task = judge_believer(sim, command->token);
+    /* The first check may top up a lease that the queue has granted. */
+    if (task != NULL && is_timed(task) && task->checked && !task->extending && command->ttl > ARL_MS)
+        sim_blame(sim, JUDGE_WIRE, "a check lengthens token %u", command->token);
+}
+
+void judge_checked(struct sim *sim, const struct process *process, const struct message *message)
+{
+    struct task *task = judge_believer(sim, message->command.token);
+    if (task == NULL || message->answer.outcome != ARL_ANSWERED)
+        return;
+    arl_ns ttl = message->answer.value * ARL_MS, until = judge_belief_until(task);
+    task->checked |= message->command.ttl == ARL_MS;
+    if (until > process_now(process) + ttl || until < message->local_at + ttl / 100 * 99 - 2 * ARL_MS)
+        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: its lease does not follow a TTL of %lld ms", process->index,
+                  task->index, (long long)message->answer.value);
+}
+
+void judge_timed_holder(struct sim *sim, const struct task *task)
+{
+    arl_ns since = sim->now - LOSS_REPORTED_IN;
+    if (is_timed(task) && task->token != LEDGER_NOBODY && sim->server.keys[task->key].token != task->token &&
+        ledger_token(&sim->ledger, task->token)->taken_at < since && is_prompt(sim, task->process, since))
+        sim_blame(sim, JUDGE_BELIEF, "the loss of token %u is not reported", task->token);
+}
+
+void judge_timed_grant(struct sim *sim, const struct task *task)
+{
+    struct token *token = ledger_token(&sim->ledger, task->token);
+    if (token->granted && is_timed(task))
+        sim_blame(sim, JUDGE_BELIEF, "token %u is handed to a timed lock without asking the server",
+                  task->token);
+    token->granted = true;
+}
+
+static void judge_limit(struct sim *sim, const struct task *task)
+{
+    struct token *token = ledger_token(&sim->ledger, task->token);
+    const struct server_key *key = &sim->server.keys[task->key];
+    arl_ns since = sim->now - EXTENSION_SEEN_IN;
+    token->ran_out = true;
+    token->excused = ARL_NEVER;
+    if (key->token == task->token && key->expires_at > sim->now + EXTENSION_SEEN_IN && !task->extending &&
+        token->changed_at < since && is_prompt(sim, task->process, task->asked_at))
+        sim_blame(sim, JUDGE_LIVENESS, "the hold of token %u ends long before its key", task->token);
+}
+
+static void judge_giving_up(struct sim *sim, const struct task *task)
+{
+    arl_ns since = task->want.limit == ARL_ONCE ? task->asked_at - 1 : sim->now - LAST_ATTEMPT_WITHIN;
+    if (task->want.limit != ARL_TRIES && was_available(sim, task, since))
+        sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: gives up, but k%d is free", task->process->index, task->index,
+                  task->key);
+}
+
+static void judge_addition(struct sim *sim, const struct task *task)
+{
+    arl_ns tolerance = 20 * ARL_MS + (sim->now - task->asked_at) / 50; /* rounding, and the clock's drift */
+    if (sim->plan.safe && sim->server.keys[task->key].expires_at < task->added_until - tolerance)
+        sim_blame(sim, JUDGE_BELIEF, "an addition to the TTL of token %u is missing", task->token);
+}
+
+void judge_timed_event(struct sim *sim, const struct task *task, const struct arl_event *event)
+{
+    if (event->kind == ARL_EVENT_EXTENDED && event->cause == ARL_DONE)
+        judge_addition(sim, task);
+    else if (is_timed(task) && event->cause == ARL_LOST && event->reason < ARL_DELETED)
+        judge_limit(sim, task);
+    else if (is_timed(task) && event->cause == ARL_GAVE_UP)
+        judge_giving_up(sim, task);
+}
+
+static void ring_deleted(struct sim *sim, struct alarm *alarm)
+{
+    int key = (int)(ALARM_OF(alarm, struct key_record, deleted) - sim->records);
+    arl_ns since = sim->now - DEL_SEEN_IN;
+    /* Holders of earlier releases do not mark their tokens. */
+    if (sim->plan.mixed || sim->records[key].disturbed > 0)
+        return;
+    for (int i = 0; i < sim->plan.processes; i++) {
+        for (int j = 0; j < sim->plan.tasks; j++) {
+            const struct task *task = &sim->processes[i].tasks[j];
+            if (task->stage == STAGE_WAITING && task->key == key && task->asked_at < since &&
+                was_available(sim, task, since))
+                sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: has not seen that k%d was deleted", i, j, key);
+        }
+    }
+}
+
+void judge_deleted(struct sim *sim, int key)
+{
+    sim->records[key].deleted.ring = ring_deleted;
+    agenda_set(&sim->agenda, &sim->records[key].deleted, sim->now + DEL_SEEN_IN);
+}
