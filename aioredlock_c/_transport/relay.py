@@ -139,7 +139,7 @@ def _encode(name: str, reply: Any) -> bytes:
             return b"$-1\r\n"
         if reply is True or reply in ("OK", b"OK"):
             return b"+OK\r\n"
-    elif type(reply) is int and -1 <= reply <= 1:
+    elif type(reply) is int and reply >= -1:
         return b":%d\r\n" % reply
     raise TypeError(f"unexpected reply to {name}: {reply!r:.100}")
 

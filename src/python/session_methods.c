@@ -101,12 +101,12 @@ static PyObject *session_redirected(PyObject *self, PyObject *args)
     arl_ns now = clock_now();
     unsigned request;
     PyObject *answer;
-    long value = 0;
+    long long value = 0;
 
     if (!PyArg_ParseTuple(args, "IO:_redirected", &request, &answer))
         return NULL;
     if (answer != Py_None)
-        value = PyLong_AsLong(answer);
+        value = PyLong_AsLongLong(answer);
     if (value == -1 && PyErr_Occurred())
         return NULL;
     /* No effect where the connection has broken meanwhile. */
