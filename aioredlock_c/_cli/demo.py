@@ -17,10 +17,9 @@ from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
 
 import redis.asyncio
-from redis.asyncio.lock import Lock as Theirs
+from redis.asyncio.lock import Lock as RedisPyLock
 
 from ..lock import Lock
 from ..redisson import PREFIX
@@ -78,7 +77,7 @@ def own_server() -> Iterator[str]:
 # ---- the work, in processes of their own ----
 
 
-def work(url: str, key: str, times: int, kind: Any) -> tuple[float, float]:
+def work(url: str, key: str, times: int, kind: type[Lock | RedisPyLock]) -> tuple[float, float]:
     """Has all tasks of this process count. When it began and ended, on a clock that all processes share."""
     threading.Thread(target=end_with_parent, daemon=True).start()
     began = time.monotonic()
@@ -93,7 +92,7 @@ def end_with_parent() -> None:
     os._exit(1)
 
 
-async def count(url: str, key: str, times: int, kind: Any) -> None:
+async def count(url: str, key: str, times: int, kind: type[Lock | RedisPyLock]) -> None:
     """Each task counts in a way that loses counts when two do it at a time."""
 
     async def task() -> None:
@@ -108,7 +107,9 @@ async def count(url: str, key: str, times: int, kind: Any) -> None:
 # ---- the conductor ----
 
 
-async def conduct(client: Any, url: str, times: int, name: str, kind: Any) -> tuple[bool, float]:
+async def conduct(
+    client: redis.asyncio.Redis, url: str, times: int, name: str, kind: type[Lock | RedisPyLock]
+) -> tuple[bool, float]:
     """Has all processes count with one kind of lock. Is the count right? And how many seconds did it take?"""
     key = f"{PREFIX}demo-{secrets.token_hex(4)}"  # whoever has rights to the keys of Redisson alone can run this
     goal, loop = PROCESSES * TASKS * times, asyncio.get_running_loop()
@@ -126,7 +127,7 @@ async def conduct(client: Any, url: str, times: int, name: str, kind: Any) -> tu
                 if sys.stdout.isatty():
                     print(f"  {name:<16} counted to {number} of {goal}", end="\r", flush=True)
             began, ended = zip(*(each.result() for each in running), strict=True)
-            number = int(await client.get(f"{key}-count"))
+            number = int(await client.get(f"{key}-count") or 0)
         finally:
             for each in running:
                 each.cancel()
@@ -139,7 +140,7 @@ async def conduct(client: Any, url: str, times: int, name: str, kind: Any) -> tu
     return number == goal, took
 
 
-async def run(client: Any, url: str, times: int) -> int:
+async def run(client: redis.asyncio.Redis, url: str, times: int) -> int:
     """The command `demo`. Returns the exit status."""
     await client.ping()  # locks would wait for a server that is not there
     print(f"{PROCESSES} processes with {TASKS} tasks each count to {times} in every task:")
@@ -147,6 +148,6 @@ async def run(client: Any, url: str, times: int) -> int:
     if not is_right:
         print("Counts were lost: the lock did not hold. Please report this.", file=sys.stderr)
         return 1
-    _, theirs = await conduct(client, url, times, "redis-py's Lock", Theirs)
+    _, theirs = await conduct(client, url, times, "redis-py's Lock", RedisPyLock)
     print(f"\nThe same work took {theirs / ours:.0f} times as long with redis-py's Lock.\n{NEXT}")
     return 0

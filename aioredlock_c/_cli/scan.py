@@ -17,25 +17,31 @@ from .output import CommandError
 PAGE = 1000  # keys per SCAN; the script occupies the server for a few milliseconds
 
 # Filters one page on the server, so that unrelated names and values are never transferred. It only reads.
-#     ARGV: cursor, pattern, count, last byte to read, Redisson's prefix, the permits' infix.
-#     Returns the cursor; key, value and TTL of each likely UUID; the keys that it failed to read.
+# Returns the next cursor; key, value and TTL of each likely UUID; and the keys that it failed to read.
 _FILTER = """\
-local page = redis.call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', ARGV[3], 'TYPE', 'string')
-local uuid = '^%x%x%x%x%x%x%x%x%-?%x%x%x%x%-?[148]%x%x%x%-?[89ab]'
+local cursor, pattern, count, last_byte, redisson_prefix, permit_infix = unpack(ARGV)
+local HEX_LENGTH, UUID_LENGTH, VERSION_AT, QUEUE_VERSION, NO_EXPIRY = 32, 36, 15, '8', -1
+local UUID_START = '^%x%x%x%x%x%x%x%x%-?%x%x%x%x%-?[148]%x%x%x%-?[89ab]'
+local function is_uuid(value)
+  local fits = #value == HEX_LENGTH or #value == UUID_LENGTH or value:find('^:', UUID_LENGTH + 1)
+  return fits and value:find(UUID_START)
+end
+local function contains(text, part) return text:find(part, 1, true) end
+local next_cursor, keys = unpack(redis.call('SCAN', cursor, 'MATCH', pattern, 'COUNT', count, 'TYPE', 'string'))
 local found, unread = {}, {}
-for _, key in ipairs(page[2]) do
-  local value = redis.pcall('GETRANGE', key, '0', ARGV[4])
+for _, key in ipairs(keys) do
+  local value = redis.pcall('GETRANGE', key, '0', last_byte)
   if type(value) ~= 'string' then
-    unread[#unread + 1] = key
-  elseif (#value == 32 or #value == 36 or value:sub(37, 37) == ':') and value:find(uuid) then
+    table.insert(unread, key)
+  elseif is_uuid(value) then
     local ttl = redis.call('PTTL', key)
-    local record = ttl == -1 and #value == 36 and value:sub(15, 15) ~= '8'
-    if not record or key:find(ARGV[5], 1, true) or key:find(ARGV[6], 1, true) then
-      found[#found + 1] = {key, value, ttl}
+    local is_data = ttl == NO_EXPIRY and #value == UUID_LENGTH and value:sub(VERSION_AT, VERSION_AT) ~= QUEUE_VERSION
+    if not is_data or contains(key, redisson_prefix) or contains(key, permit_infix) then
+      table.insert(found, {key, value, ttl})
     end
   end
 end
-return {page[1], found, unread}
+return {next_cursor, found, unread}
 """
 
 
