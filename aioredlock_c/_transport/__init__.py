@@ -1,1 +1,1 @@
-"""Ways to a server. `route` says what each can do, `clients` which one a client gets; each kind has a file."""
+"""Connections to the server. `base.Route` is the interface, and `detect` selects the route for a client."""

@@ -1,8 +1,6 @@
 """Connect to a host name that has several addresses, starting with the address that worked last.
 
-The client library still opens the socket: our own connection object is pointed at one address at a time. Certificates
-are verified against the host name. That name is passed through the connection object, never through the TLS context,
-which redis-py shares between clients.
+The client library still opens the socket: our own connection object is pointed at one address at a time.
 """
 
 from __future__ import annotations
@@ -13,7 +11,7 @@ import functools
 import ipaddress
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -31,10 +29,15 @@ class Connection(Protocol):
     host: str
     port: int
     socket_type: int  # the address family, despite its name
-    _connection_arguments: Callable[[], Mapping[str, object]]  # asyncio only; missing in aioredis
-    _wrap_socket_with_ssl: Callable[
-        [socket.socket], socket.socket
-    ]  # sync TLS only; missing in redis-py 5.0.0
+
+
+def is_host_name(host: str) -> bool:
+    """Tell whether a host needs the resolver."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return bool(host)
+    return False
 
 
 @dataclass
@@ -49,28 +52,15 @@ def _preference_for(host: str, port: int) -> _Preference:
 
 
 class AddressChooser:
-    """Choose addresses for the connection attempts of one route, on any thread.
+    """Choose addresses for the connection attempts of one route, on any thread."""
 
-    Args:
-        library: the client library's package name, such as "redis".
-    """
-
-    def __init__(self, library: str) -> None:
-        self._library = library
+    def __init__(self) -> None:
         self._pending: list[str] = []  # addresses with an attempt in progress
         self._connected: _Preference | None = None  # set if the latest attempt has opened a socket
 
     async def connect(self, connection: Connection, open_socket: Callable[[], Awaitable[None]]) -> None:
-        """Call `open_socket`, an asyncio connection's `_connect`, for each address until one accepts."""
-        uses_tls = bool(getattr(connection, "ssl_context", None))
-        if not self._can_choose(connection) or (
-            uses_tls and not hasattr(connection, "_connection_arguments")
-        ):
-            return await open_socket()
+        """Point the connection at each address and call `open_socket`, until one address accepts."""
         found = await getaddrinfo(connection.host, connection.port, type=socket.SOCK_STREAM)
-        if uses_tls:
-            arguments = {**connection._connection_arguments(), "server_hostname": connection.host}
-            connection._connection_arguments = lambda: {**arguments, "host": connection.host}
         errors: list[Exception] = []
         try:
             for address in self._ordered(connection, found):
@@ -79,25 +69,12 @@ class AddressChooser:
             raise _most_informative(errors)
         finally:
             errors.clear()  # their tracebacks refer to this frame
-            vars(connection).pop("_connection_arguments", None)
 
     def connect_sync(self, connection: Connection, open_socket: Callable[[], socket.socket]) -> socket.socket:
-        """Call `open_socket`, a synchronous connection's `_connect`, for each address until one accepts."""
-        uses_tls = hasattr(connection, "cert_reqs")
-        if not self._can_choose(connection) or (
-            uses_tls and not hasattr(connection, "_wrap_socket_with_ssl")
-        ):
-            return open_socket()
-        name = connection.host
-        found = socket.getaddrinfo(name, connection.port, connection.socket_type, socket.SOCK_STREAM)
-        if uses_tls:
-            start_tls = connection._wrap_socket_with_ssl
-
-            def start_tls_by_name(plain: socket.socket) -> socket.socket:
-                connection.host = name
-                return start_tls(plain)
-
-            connection._wrap_socket_with_ssl = start_tls_by_name
+        """Like `connect`, for a synchronous connection."""
+        found = socket.getaddrinfo(
+            connection.host, connection.port, connection.socket_type, socket.SOCK_STREAM
+        )
         errors: list[Exception] = []
         try:
             for address in self._ordered(connection, found):
@@ -106,27 +83,12 @@ class AddressChooser:
             raise _most_informative(errors)
         finally:
             errors.clear()  # their tracebacks refer to this frame
-            vars(connection).pop("_wrap_socket_with_ssl", None)
 
     def report_failure(self) -> None:
         """Stop preferring an address that accepts connections but serves no locks, such as a proxy without backend."""
         preference, self._connected = self._connected, None
         if preference is not None:
             preference.address = None
-
-    def _can_choose(self, connection: Connection) -> bool:
-        """Tell whether the host is a name that the library resolves; a subclass may give it another meaning."""
-        for name in "_connect", "_connection_arguments":
-            method = getattr(type(connection), name, None)
-            if method is not None and not getattr(method, "__module__", "").startswith(f"{self._library}."):
-                return False
-        if not getattr(connection, "host", None) or hasattr(connection, "path"):  # a Unix socket
-            return False
-        try:
-            ipaddress.ip_address(connection.host)
-        except ValueError:
-            return True
-        return False
 
     def _ordered(self, connection: Connection, found: Iterable[_AddressInfo]) -> list[str]:
         """Sort the resolver's result. An address on which another attempt still hangs comes last."""

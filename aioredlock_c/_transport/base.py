@@ -1,77 +1,81 @@
-"""What every way to a server can do: all that a session and the standby thread know of clients."""
+"""The interface through which a session and the watchdog thread reach a server, whatever the client is."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 import redis.exceptions
 
 from .._core import Session
+from .redis_py import Errors
 from .resp import Address, Link
 
 
 class Route:
-    """A way to one server. It holds neither the client nor its pool."""
+    """Opens connections to one server. Except for a relay, it keeps neither the client nor its pool alive."""
 
-    errors: Any = redis.exceptions  # those of the client's library
+    errors: Errors = redis.exceptions  # of the client's library
     reply_timeout = 5.0  # seconds
-    dial_timeout = 5.0  # seconds
-    patience = 0.0  # seconds: so long the client itself retries where the server is away
-    retries = 0  # how often the client itself repeats a command that failed or timed out
-    longest_pause = 0.4  # seconds between two dials
-    refused_at = 0.0  # when a login was refused last, by time.monotonic()
-    repeats = False  # may a command be executed twice?
-    is_cluster = False  # may another server have a key? Then there are `send` and `connect_to`
-    has_standby = True  # can the standby thread renew there, over connections of its own?
-    address: Address | None = None  # of the server, if another may take its place. Then there is `watch`
-    login: Mapping[str, Any] = {}  # for `connect`: as it logged in last, without asking a credential provider
+    dial_timeout = 5.0  # seconds for one connection attempt
+    patience = 0.0  # the client's retry budget during an outage, in seconds
+    retries = 0  # how often the client repeats a command that failed or timed out
+    longest_pause = 0.4  # the maximum backoff between connection attempts, in seconds
+    refused_at = 0.0  # when authentication last failed, on the connector's clock
+    repeats = False  # whether a command may be executed twice
+    is_cluster = False  # if true, `send` and `connect_to` are implemented
+    has_standby = True  # whether the watchdog thread can open its own connections
+    address: Address | None = None  # of a primary that may fail over; if set, `watch` is implemented
+    login: Mapping[str, object] = {}  # arguments for `connect` that reuse a provider's latest credentials
 
     async def dial(self, session: Session) -> Link:
-        """Connects for a session, on its loop. Raises as `connect`."""
+        """Open the connection of a session, on its loop. Raises like `connect`."""
         return await self.connect()
 
-    def probe(self, name: str) -> tuple[str, int]:
-        """With which key and channel the server is asked whether it may keep a queue; 0: any."""
-        return name, 0
+    async def connect(self, **overrides: object) -> Link:
+        """Make one attempt to connect, authenticate and select the database. A failure leaves nothing open.
 
-    def has_failed(self, session: Session) -> None:
-        """The server is away, and the waits that end for that have ended."""
+        Args:
+            overrides: arguments of the client's connection class, such as another node's host and port.
 
-    def log_in_again(self, session: Session, provider: object, login: Sequence[str]) -> None:
-        """A client's provider has other credentials. Has the session log in with them, if it is its client's."""
-
-    def readable(self, text: str) -> str:
-        """What a server has said, without the user name and the password that it may repeat."""
-        return text
-
-    def server_error(self, text: str) -> Exception:
-        """What the library makes of an error reply."""
-        error: Exception = self.errors.ResponseError(text)
-        return error
-
-    def client_of(self, pool: Any) -> Any:
-        """Whom the session's pool belongs to, as far as that can be told; None: it is gone."""
-        return pool
-
-    async def send(self, command: bytes) -> int:
-        """Has the client send a command whose key another server has by now. Raises ReferenceError where it is gone."""
-        raise NotImplementedError
-
-    async def connect(self, **replaced: Any) -> Link:
-        """A connection that the client's own class has made: connected once, logged in, its database selected.
-
-        replaced: arguments of the connection, as host and port of another node.
-
-        Raises the errors of the client's library, whose own timeouts end it, and whatever the client's credential
-        provider raises. On any failure, cancellation included, nothing is left open.
+        Raises:
+            Exception: an error of the client's library or of its credential provider.
         """
         raise NotImplementedError
 
-    async def connect_to(self, refusal: str) -> Link:
-        """The same to the server that has a key by now, as another one has said: "MOVED 3999 127.0.0.1:6381"."""
+    async def connect_to(self, redirect: str) -> Link:
+        """Connect to the node named in an error reply such as "MOVED 3999 127.0.0.1:6381"."""
+        raise NotImplementedError
+
+    async def send(self, command: bytes) -> int:
+        """Send a redirected command through the cluster client, and return the reply as an integer.
+
+        Raises:
+            ReferenceError: the client has been collected.
+        """
         raise NotImplementedError
 
     async def watch(self) -> None:
-        """Calls `move` of the session as soon as another server takes over. Runs in the standby thread."""
+        """Call the session's `move` after each failover. Runs on the watchdog thread."""
         raise NotImplementedError
+
+    def probe(self, name: str) -> tuple[str, int]:
+        """Return the key and the channel number with which to probe a new connection. Channel 0 means any."""
+        return name, 0
+
+    def has_failed(self, session: Session) -> None:
+        """Handle a failed connection attempt, after the session has notified its waiters."""
+
+    def log_in_again(self, session: Session, provider: object, credentials: Sequence[str]) -> None:
+        """Authenticate the session with a provider's new credentials, if this route uses that provider."""
+
+    def readable(self, text: str) -> str:
+        """Redact credentials from a server's message."""
+        return text
+
+    def server_error(self, text: str) -> Exception:
+        """Convert an error reply to the library's exception."""
+        return self.errors.ResponseError(text)
+
+    def client_of(self, pool: object) -> object:
+        """Return the object that identifies the client of a session's pool, or None if it has been collected."""
+        return pool

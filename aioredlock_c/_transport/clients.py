@@ -5,6 +5,7 @@ They are structural, because valkey-py and aioredis may not be installed. `detec
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
@@ -24,3 +25,10 @@ class SyncClient(Protocol):
 
 
 Client = AsyncClient | SyncClient
+
+
+def awaitable_reply(result: object) -> Awaitable[object]:
+    """Check that a method of an asyncio client has returned an awaitable."""
+    if not inspect.isawaitable(result):
+        raise TypeError(f"An asyncio client must return an awaitable, not {type(result).__name__}")
+    return result

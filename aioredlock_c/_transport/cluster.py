@@ -1,6 +1,6 @@
-"""The way to one node of a cluster: each node that serves a lock has a session.
+"""The route to one node of a cluster. Each node that serves a lock has its own session.
 
-Where a replica takes over from its primary, the session goes there with all its leases.
+After a failover, the session moves to the new primary with all its leases.
 """
 
 from __future__ import annotations
@@ -8,190 +8,165 @@ from __future__ import annotations
 import contextlib
 import secrets
 import weakref
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
 
 from .._compat.asyncio import timeout
 from .._core import Session
+from . import cluster_client
 from .blocking import awaited
-from .cluster_client import CONNECT_HOOKS, connect_hook, overrides_on_connect, refresh_slots_if_stale
-from .direct import FAILOVER, DirectRoute
+from .cluster_client import ClusterClient, node_address
+from .direct import MIN_FAILOVER_BUDGET, DirectRoute
 from .overrides import verbatim_executor
+from .redis_py import Pool, retry_budget, retry_count
 from .resp import Address, Link, ask, split
-from .retries import retries_of, time_of
 
-CHANNELS = 1000  # random channels to try until one belongs to the node
+MAX_CHANNEL_ATTEMPTS = 1000  # random channels to try until one belongs to the node
+_COLLECTED = "the cluster client has been garbage-collected"
 
 
 class Node:
-    """Stands for the connection pool of one node alone.
+    """Takes the place of a connection pool for one node. It lives as long as the cluster client.
 
-    address: of the server that its session is, or will be, connected to.
-    name: a key that is there.
-    channel: the number of a channel that is there, as far as is known.
+    Attributes:
+        address: the server that the node's session is, or will be, connected to.
+        name: a key that the node serves.
     """
 
-    def __init__(self, client: Any, address: Address, name: str) -> None:
-        self.client = weakref.ref(client)  # of the whole cluster
-        self._used = False
+    def __init__(self, client: ClusterClient, address: Address, name: str) -> None:
+        self.client = weakref.ref(client)
         self.address = address
         self.name = name
-        self.channel = 0
+        self._located = False  # until then, the address may be that of an arbitrary startup node
+
+    def live_client(self) -> ClusterClient:
+        if (client := self.client()) is None:
+            raise ReferenceError(_COLLECTED)
+        return client
 
     @property
-    def connection_class(self) -> Any:
-        return _settings_of(self.client()).connection_class
+    def connection_class(self) -> type:
+        return cluster_client.any_pool(self.live_client()).connection_class
 
     @property
-    def connection_kwargs(self) -> dict[str, Any]:
-        client, (host, port) = self.client(), self.address
-        kwargs = {**_settings_of(client).connection_kwargs, "host": host, "port": port}
-        for hook in CONNECT_HOOKS:
-            if getattr(kwargs.get(hook), "__self__", None) is client and client is not None:
-                kwargs[hook] = connect_hook(client)
-        return kwargs
+    def connection_kwargs(self) -> Mapping[str, object]:
+        return cluster_client.connection_arguments(self.live_client(), self.address)
 
-    @property
-    def pools(self) -> Sequence[Any]:
-        """Whom the client tells of new credentials."""
-        client: Any = self.client()
-        return (
-            list(client.nodes_manager.nodes_cache.values()) if _is_async(client) else [_settings_of(client)]
-        )
-
-    async def find(self, limit: float) -> None:
-        """Before each dial: where is it now? A replica may have taken over."""
-        again, self._used = self._used, True
-        with contextlib.suppress(Exception):  # it stays where it was
-            client: Any = self.client()
-            async with timeout(limit):
-                if _is_async(client):  # a synchronous one has asked for the slots when it was made
-                    await client.initialize()
-                if again:
-                    await refresh_slots_if_stale(client, self.address)
-                    _moved.pop(client, None)
-            if not again or self.address not in map(_address, client.get_primaries()):
+    async def locate(self, seconds: float) -> None:
+        """Update the address before a connection attempt, since a replica may have taken over."""
+        is_reconnect = self._located
+        with contextlib.suppress(Exception):  # try the last known address
+            client = self.live_client()
+            async with timeout(seconds):
+                await cluster_client.load_slots(client)
+                if is_reconnect:
+                    await cluster_client.refresh_slots_if_stale(client, self.address)
+                    _moved_slots.pop(client, None)
+            if not self._located or self.address not in map(node_address, client.get_primaries()):
                 self.address = address_of(client, self.name)
-            for _ in range(CHANNELS):
-                self.channel = secrets.randbits(63) * 2 | 2
-                if address_of(client, f"arl:{self.channel:016x}") == self.address:
-                    break
+            self._located = True
+
+    def choose_channel(self) -> int:
+        """Return the number of a random shard channel that this node serves, or 0 if none was found."""
+        client = self.live_client()
+        for _ in range(MAX_CHANNEL_ATTEMPTS):
+            number = secrets.randbits(63) * 2 | 2  # even and not zero, like every channel number
+            if address_of(client, f"arl:{number:016x}") == self.address:
+                return number
+        return 0
 
 
 class NodeRoute(DirectRoute):
-    """See the module."""
+    """Connects to a node, and follows redirects to other nodes."""
 
     is_cluster = True
 
-    def __init__(self, node: Node, errors: Any) -> None:
-        super().__init__(node, errors)
-        retry = getattr(node.client(), "retry", None)  # its connections may have none
-        self.patience = max(time_of(retry) if retry else self.patience, FAILOVER)
-        self.retries = max(retries_of(retry), self.retries)
+    def __init__(self, node: Node) -> None:
+        super().__init__(node)
+        self._node = weakref.ref(node)
+        retry = getattr(node.client(), "retry", None)  # the client's connections may have no policy
+        self.patience = max(retry_budget(retry) if retry else self.patience, MIN_FAILOVER_BUDGET)
+        self.retries = max(retry_count(retry), self.retries)
+
+    def _live_node(self) -> Node:
+        if (node := self._node()) is None:
+            raise ReferenceError(_COLLECTED)
+        return node
 
     async def dial(self, session: Session) -> Link:
-        node = self.pool()
-        if node is not None:
-            await node.find(self.reply_timeout)
-        del node  # the client may go
+        with contextlib.suppress(ReferenceError):  # pending releases still go to the original address
+            await self._live_node().locate(self.reply_timeout)
         return await self.connect()
 
-    async def greet(self, link: Link) -> None:
-        client = self.client_of(self.pool())
-        if client is not None and overrides_on_connect(client):  # which may have sent READONLY
+    async def after_handshake(self, link: Link) -> None:
+        client = self.client_of(self._node())
+        if client is not None and cluster_client.overrides_on_connect(client):  # it may have sent READONLY
             (reply,) = await ask(link, [("READWRITE",)], self.reply_timeout)
             if isinstance(reply, Exception):  # an error reply is tolerated: the ACL may forbid the command
                 raise self.errors.ConnectionError(f"No reply to READWRITE: {reply!r}") from reply
 
-    def client_of(self, pool: Any) -> Any:
-        return None if pool is None else pool.client()
+    def client_of(self, pool: object) -> ClusterClient | None:
+        return pool.client() if isinstance(pool, Node) else None
 
-    async def connect_to(self, refusal: str) -> Link:
-        node: Any = self.pool()
-        _, (host, port) = _named(node.client(), refusal, node.address)
+    async def connect_to(self, redirect: str) -> Link:
+        node = self._live_node()
+        _, (host, port) = _parse_redirect(node.live_client(), redirect, node.address)
         return await self.connect(host=host, port=port)
 
     def probe(self, name: str) -> tuple[str, int]:
-        node = self.pool()
-        return (name, 0) if node is None else (node.name, node.channel)
+        try:
+            node = self._live_node()
+            return super().probe(node.name)[0], node.choose_channel()
+        except ReferenceError:
+            return super().probe(name)
 
     async def send(self, command: bytes) -> int:
-        node = self.pool()
-        if node is None:
-            raise ReferenceError("the client is gone")
-        (words,) = split(command)
-        answer = await awaited(verbatim_executor(node.client()), *words)
-        if words.released is not None:  # which the client may have sent twice
+        (parsed,) = split(command)
+        reply = await awaited(verbatim_executor(self._live_node().live_client()), *parsed)
+        if parsed.released is not None:  # the client may have sent it twice, so the reply proves no loss
             return 1
-        return int(answer or 0) if words[0] == "EVAL" else int(answer is not None)
+        if parsed.verb == "SET":
+            return int(reply is not None)
+        if not isinstance(reply, int | None):
+            raise TypeError(f"unexpected reply to {parsed.verb}: {reply!r:.100}")
+        return reply or 0
+
+    def _token_receivers(self, pool: Pool) -> Sequence[Pool]:
+        return cluster_client.token_receivers(self._live_node().live_client())
 
 
-# By client: the nodes that were used, and the slots that a server has said to be elsewhere.
-_nodes: weakref.WeakKeyDictionary[Any, list[Node]] = weakref.WeakKeyDictionary()
-_moved: weakref.WeakKeyDictionary[Any, dict[int, Address]] = weakref.WeakKeyDictionary()
+_nodes: weakref.WeakKeyDictionary[ClusterClient, list[Node]] = weakref.WeakKeyDictionary()
+# Redirects that lock connections have received, and that the client's slot map may still lack.
+_moved_slots: weakref.WeakKeyDictionary[ClusterClient, dict[int, Address]] = weakref.WeakKeyDictionary()
 
 
-def node_of(client: Any, name: str, refusal: str | None) -> Node:
-    """The node that has a key. refusal: what another one has said about it: "MOVED 3999 127.0.0.1:6381"."""
-    if refusal is not None:
-        slot, there = _named(client, refusal, address_of(client, name))
-        _moved.setdefault(client, {})[slot] = there
+def node_of(client: ClusterClient, name: str, redirect: str | None) -> Node:
+    """Return the node that serves a key. `redirect` is another node's MOVED reply for that key, if any."""
+    if redirect is not None:
+        slot, target = _parse_redirect(client, redirect, address_of(client, name))
+        _moved_slots.setdefault(client, {})[slot] = target
     address, nodes = address_of(client, name), _nodes.setdefault(client, [])
     for node in nodes:
         if node.address == address:
             node.name = name
             return node
-    nodes.append(Node(client, address, name))
-    return nodes[-1]
+    node = Node(client, address, name)
+    nodes.append(node)
+    return node
 
 
-def _named(client: Any, refusal: str, asked: Address) -> tuple[int, Address]:
-    """The slot and the server that a refusal names, as the client would take it.
-
-    asked: who has refused; without a host it means itself.
-    """
-    slot, there = refusal.split()[-2:]
-    host, _, port = there.rpartition(":")
-    remap = getattr(client.nodes_manager, "remap_host_port", lambda *address: address)
-    host, port = remap(host or asked[0], int(port))
-    return int(slot), (host, int(port))
-
-
-def nodes_of(client: Any) -> list[Node]:
-    """Those that have been used."""
+def nodes_of(client: ClusterClient) -> list[Node]:
+    """Return the nodes that the client's locks have used."""
     return list(_nodes.get(client, ()))
 
 
-def address_of(client: Any, name: str | bytes) -> Address:
-    """Where a key is, as far as is known."""
-    if isinstance(name, str):
-        name = name.encode(client.encoder.encoding, "surrogateescape")
-    slot = client.keyslot(name)
-    moved = _moved.get(client, {})
-    if slot in moved:
-        return moved[slot]
-    try:
-        return _address(client.nodes_manager.get_node_from_slot(slot))
-    except Exception:  # it has not asked for the slots yet
-        return _address(_any_node(client))
+def address_of(client: ClusterClient, name: str | bytes) -> Address:
+    """Return the last known address of a key's primary, without I/O."""
+    slot = cluster_client.slot_of(client, name)
+    return _moved_slots.get(client, {}).get(slot) or cluster_client.primary_of(client, slot)
 
 
-def _address(node: Any) -> Address:
-    return node.host, int(node.port)
-
-
-def _any_node(client: Any) -> Any:
-    return next(iter(client.nodes_manager.startup_nodes.values()))
-
-
-def _is_async(client: Any) -> bool:
-    return hasattr(client, "initialize")
-
-
-def _settings_of(client: Any) -> Any:
-    """What has the class and the arguments of its connections: of a synchronous client the pool of some node."""
-    if _is_async(client):
-        return _any_node(client)
-    connection_of = getattr(client, "get_redis_connection", None) or client.get_valkey_connection
-    node = client.get_default_node() or _any_node(client)  # close() clears the default node
-    return connection_of(node).connection_pool
+def _parse_redirect(client: ClusterClient, redirect: str, sender: Address) -> tuple[int, Address]:
+    """Return the slot and the address in "MOVED 3999 127.0.0.1:6381". An empty host means the sender's."""
+    slot, target = redirect.split()[-2:]
+    host, _, port = target.rpartition(":")
+    return int(slot), cluster_client.remapped(client, host or sender[0], int(port))

@@ -1,14 +1,16 @@
-"""Adapter for two internals of the cluster clients: their connect hook and their slot map."""
+"""Typed access to the cluster clients: their nodes, slot map and connect hook."""
 
 from __future__ import annotations
 
 import inspect
 import weakref
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol, cast
 
 from .._compat.asyncio import jitter
 from .blocking import awaited
+from .clients import awaitable_reply
+from .redis_py import Pool, pool_or_client, text_of
 from .resp import Address
 
 CONNECT_HOOKS = ("redis_connect_func", "valkey_connect_func")  # arguments of connections
@@ -22,12 +24,18 @@ class Executor(Protocol):
     def execute_command(self, command: str) -> object: ...
 
 
+class Encoder(Protocol):
+    encoding: str
+
+
 class ClusterNode(Protocol):
     host: str
     port: int
 
 
 class NodesManager(Protocol):
+    startup_nodes: Mapping[str, ClusterNode]
+
     def initialize(self) -> object: ...
 
     def get_node_from_slot(self, slot: int) -> ClusterNode: ...
@@ -39,6 +47,15 @@ class ClusterClient(Protocol):
     """RedisCluster or ValkeyCluster. Methods that return `object` are coroutine functions in the asyncio clients."""
 
     nodes_manager: NodesManager
+    encoder: Encoder
+
+    def execute_command(self, *command: object) -> object: ...
+
+    def keyslot(self, key: bytes) -> int: ...
+
+    def get_default_node(self) -> ClusterNode | None: ...
+
+    def get_primaries(self) -> Sequence[ClusterNode]: ...
 
     def on_connect(self, connection: Connection) -> object: ...
 
@@ -47,12 +64,69 @@ class ClusterClient(Protocol):
     def get_node(self, host: str, port: int) -> ClusterNode | None: ...
 
 
+# ---- nodes and their connections ----
+
+
+def node_address(node: ClusterNode) -> Address:
+    return node.host, int(node.port)
+
+
+def remapped(client: ClusterClient, host: str, port: int) -> Address:
+    """Apply the client's `address_remap` to an address that a server has reported."""
+    host, port = client.nodes_manager.remap_host_port(host, port)
+    return host, int(port)
+
+
+def any_pool(client: ClusterClient) -> Pool:
+    """Return the pool of some node. All have the same settings, except for the address."""
+    node = None if _is_async(client) else client.get_default_node()  # close() clears the default node
+    return _pool_of(client, node or _startup_node(client))
+
+
+def token_receivers(client: ClusterClient) -> list[Pool]:
+    """Return pools to which the client passes a credential provider's new tokens."""
+    return (
+        [_pool_of(client, node) for node in client.get_nodes()] if _is_async(client) else [any_pool(client)]
+    )
+
+
+def connection_arguments(client: ClusterClient, address: Address) -> dict[str, object]:
+    """Return the arguments for a connection to one node. They do not keep the client alive."""
+    host, port = address
+    arguments = {**any_pool(client).connection_kwargs, "host": host, "port": port}
+    for hook in CONNECT_HOOKS:
+        if getattr(arguments.get(hook), "__self__", None) is client:
+            arguments[hook] = _connect_hook(client)
+    return arguments
+
+
+def _is_async(client: ClusterClient) -> bool:
+    return hasattr(client, "initialize")
+
+
+def _startup_node(client: ClusterClient) -> ClusterNode:
+    return next(iter(client.nodes_manager.startup_nodes.values()))
+
+
+def _executor_of(client: ClusterClient, node: ClusterNode) -> Executor:
+    """Return the object that sends a command to one node, without the cluster client's retries and reloads.
+
+    A synchronous cluster client has a plain client per node. An asyncio node is its own client and pool.
+    """
+    getter = getattr(client, "get_redis_connection", None) or getattr(client, "get_valkey_connection", None)
+    return cast(Executor, node if getter is None else getter(node))
+
+
+def _pool_of(client: ClusterClient, node: ClusterNode) -> Pool:
+    return cast(Pool, pool_or_client(_executor_of(client, node)))
+
+
 def overrides_on_connect(client: ClusterClient) -> bool:
     """Tell whether the application has replaced the client's `on_connect`, usually in a subclass."""
     return not getattr(client.on_connect, "__module__", "").startswith(("redis.", "valkey."))
 
 
-def connect_hook(client: ClusterClient) -> Callable[[Connection], object]:
+def _connect_hook(client: ClusterClient) -> Callable[[Connection], object]:
     """Return a replacement for `client.on_connect` that runs the application's connection setup.
 
     The bound method would keep the client alive. It may also send READONLY, after which a demoted primary no longer
@@ -65,16 +139,38 @@ def connect_hook(client: ClusterClient) -> Callable[[Connection], object]:
         if owner is not None and overrides_on_connect(owner):
             return owner.on_connect(connection)
         result = connection.on_connect()
-        if (
-            user_hook := getattr(owner, "user_on_connect_func", None)
-        ) is not None:  # synchronous clients only
+        user_hook = getattr(owner, "user_on_connect_func", None)  # synchronous clients only
+        if user_hook is not None:
             user_hook(connection)
         return result
 
     async def on_connect_async(connection: Connection) -> None:
-        await cast(Awaitable[None], on_connect(connection))
+        await awaitable_reply(on_connect(connection))
 
     return on_connect_async if inspect.iscoroutinefunction(client.on_connect) else on_connect
+
+
+# ---- the slot map ----
+
+
+def slot_of(client: ClusterClient, name: str | bytes) -> int:
+    """Return the hash slot of a key, which may be binary."""
+    key = name if isinstance(name, bytes) else name.encode(client.encoder.encoding, "surrogateescape")
+    return client.keyslot(key)
+
+
+def primary_of(client: ClusterClient, slot: int) -> Address:
+    """Return the address of a slot's primary, or of a startup node if the client does not know the slot."""
+    try:
+        return node_address(client.nodes_manager.get_node_from_slot(slot))
+    except Exception:  # the class depends on the library version
+        return node_address(_startup_node(client))
+
+
+async def load_slots(client: ClusterClient) -> None:
+    """Have an asyncio client load its slot map if it has none. A synchronous client's constructor does that."""
+    if (initialize := getattr(client, "initialize", None)) is not None:
+        await initialize()
 
 
 async def refresh_slots_if_stale(client: ClusterClient, suspect: Address) -> None:
@@ -88,7 +184,7 @@ async def refresh_slots_if_stale(client: ClusterClient, suspect: Address) -> Non
     """
     nodes = list(client.get_nodes())
     jitter.shuffle(nodes)  # one unresponsive node must not stall every attempt
-    for node in sorted(nodes, key=lambda node: (node.host, int(node.port)) == suspect):
+    for node in sorted(nodes, key=lambda node: node_address(node) == suspect):
         try:
             if await _confirms_slots(client, node):
                 return
@@ -102,17 +198,10 @@ async def _confirms_slots(client: ClusterClient, node: ClusterNode) -> bool:
     """Compare the ends of each slot range, which reveals every failover. MOVED replies reveal the rest."""
     manager = client.nodes_manager
     ranges = await awaited(_executor_of(client, node).execute_command, "CLUSTER SLOTS")
+    if not isinstance(ranges, list):
+        raise TypeError(f"unexpected reply to CLUSTER SLOTS: {ranges!r:.100}")
     for first, last, (host, port, *_), *_ in ranges:
-        name = host.decode() if isinstance(host, bytes) else host
-        primary = client.get_node(*manager.remap_host_port(name or node.host, int(port)))
+        primary = client.get_node(*remapped(client, text_of(host or node.host), int(port)))
         if any(manager.get_node_from_slot(slot) != primary for slot in (first, last)):
             return False
     return bool(ranges)
-
-
-def _executor_of(client: ClusterClient, node: ClusterNode) -> Executor:
-    """Return the object that sends a command to one node, without the cluster client's retries and reloads."""
-    client_of = getattr(client, "get_redis_connection", None) or getattr(
-        client, "get_valkey_connection", None
-    )
-    return cast(Executor, node if client_of is None else client_of(node))

@@ -1,158 +1,136 @@
-"""Opens a connection of a client library once, as its client would; ends one at once."""
+"""Run a client library's handshake and take over the socket; reset a connection."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import socket
 import struct
 import sys
 from collections.abc import Sequence
-from typing import Any
+from typing import Protocol, cast
 
 from .._compat.asyncio import start_task
-from . import blocking
-from .addresses import AddressChooser
-from .errors import unsupported
+from .._compat.streams import unread_data
+from . import blocking, redis_py
+from .errors import UNEXPECTED_DATA, unsupported
 from .redact import hidden
+from .redis_py import Connection, Errors, Streams, SyncConnection
 from .resp import Link
 
-LONGEST = 30.0  # seconds: a dial is given up, where the client's own timeouts are no longer and do not end it
+HANDSHAKE_TIMEOUT = 30.0  # seconds for the whole handshake, unless the client's timeouts are longer
 NO_LINGER = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)  # struct linger
 
 
-async def connect(connection: Any, route: Any) -> tuple[Link, Sequence[str]]:
-    """Connects and logs in as the library does, then sends what the route adds. The library's connection object has no
-    socket afterwards. Returns also the user and the password that the server has accepted, or the password, or nothing.
+class Setup(Protocol):
+    """A route's part in the handshake."""
 
-    On any failure, cancellation included, nothing is left open.
+    errors: Errors
+    dial_timeout: float
+
+    def server_error(self, text: str) -> Exception: ...
+
+    async def before_handshake(self, connection: Connection) -> None: ...
+
+    async def after_handshake(self, link: Link) -> None: ...
+
+    async def execute(self, link: Link, *command: object) -> object: ...
+
+
+async def connect(connection: Connection, route: Setup) -> tuple[Link, Sequence[str]]:
+    """Open a connection and take its socket. A failure or a cancellation leaves nothing open.
+
+    Returns:
+        The link, and the accepted credentials: a user name and a password, a password, or nothing.
     """
-    writers, login = _watch(connection, route.addresses)
-    greeting = start_task(asyncio.get_running_loop(), _connect(connection, route, writers, login))
+    handshake = connection.arl_handshake
+    task = start_task(asyncio.get_running_loop(), _run_handshake(connection, route))
     try:
-        await asyncio.wait((greeting,), timeout=max(LONGEST, route.dial_timeout))
-        if not greeting.done():
+        await asyncio.wait((task,), timeout=max(HANDSHAKE_TIMEOUT, route.dial_timeout))
+        if not task.done():
             raise route.errors.TimeoutError("Timeout connecting to server")
-        link = greeting.result()
-        if isinstance(link, Exception):
-            route.addresses.report_failure()
-            raise link
-        return link, login[-2:]
+        result = task.result()
+        if isinstance(result, Exception):
+            handshake.addresses.report_failure()
+            raise result
+        return result, handshake.credentials[-2:]
     except BaseException:
-        greeting.cancel()
-        while True:
-            for writer in (*writers, getattr(connection, "_writer", None)):
-                if (transport := getattr(writer, "transport", None)) is not None:
-                    transport.abort()
-            if greeting.done():
-                raise
-            # Mostly it ends at once. A cancel that comes while the socket opens may get lost in the library, which then
-            # goes on: with nothing left to wait for it ends soon.
-            with contextlib.suppress(asyncio.CancelledError):  # the dial has failed already
-                await asyncio.wait((greeting,), timeout=0.01)
+        task.cancel()
+        _abort_streams(connection)
+        # The library may swallow a cancellation while it opens the socket. Aborting that socket ends the task.
+        while not task.done():
+            with contextlib.suppress(asyncio.CancelledError):  # this attempt has failed already
+                await asyncio.wait((task,), timeout=0.01)
+            _abort_streams(connection)
+        raise
     finally:
-        login.clear()
-        connection._reader = connection._writer = None  # or it would warn when it is collected
-        for replaced in ("_connect", "send_command", "read_response"):  # cycles
-            vars(connection).pop(replaced, None)
+        handshake.credentials.clear()
+        handshake.streams.clear()
+        redis_py.detach_streams(connection)
 
 
 def reset(transport: asyncio.Transport, shared: bool = False) -> None:
-    """Ends a connection at once: what the kernel has still to send is forgotten.
+    """Close a connection at once, and discard the data that the kernel has not sent yet.
 
-    shared: another process has a copy of the socket, and must not keep the connection.
+    Args:
+        transport: the connection.
+        shared: a forked process may have a copy of the socket, which must not keep the connection open.
     """
-    link = transport.get_extra_info("socket")
-    if link is not None and not transport.is_closing() and link.fileno() >= 0:
+    sock = transport.get_extra_info("socket")
+    if sock is not None and not transport.is_closing() and sock.fileno() >= 0:
         with contextlib.suppress(OSError):
-            link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
             if shared:  # through a copy, because uvloop's sockets refuse shutdown()
-                with socket.socket(fileno=socket.dup(link.fileno())) as copy:
+                with socket.socket(fileno=socket.dup(sock.fileno())) as copy:
                     copy.shutdown(socket.SHUT_RDWR)
     transport.abort()
 
 
-def _watch(connection: Any, addresses: AddressChooser) -> tuple[list[Any], list[str]]:
-    """Two lists that grow: the writers that the connection opens, since the library may let go of one that is still
-    closing; and the user name and password that it logs in with, wherever they come from."""
-    writers: list[Any] = []
-    login: list[str] = []
-    connect, send, read = connection._connect, connection.send_command, connection.read_response
-
-    async def watched_connect() -> None:
-        await addresses.connect(connection, connect)
-        writers.append(connection._writer)
-
-    def watched_send(*words: Any, **options: Any) -> Any:
-        if "AUTH" in words:  # or HELLO 3 AUTH ..
-            for word in words[words.index("AUTH") + 1 :]:
-                login.append(word.decode(errors="replace") if isinstance(word, bytes) else str(word))
-        return send(*words, **options)
-
-    async def watched_read(*how: Any, **options: Any) -> Any:
-        try:
-            return await read(*how, **options)
-        except Exception as error:
-            if str(error).startswith("DENIED"):  # by protected mode; the library would ignore it
-                raise PermissionError(str(error)) from error
-            raise
-
-    connection.send_command = watched_send
-    if blocking.blocks(connection):
-        connection._connect = functools.partial(addresses.connect_sync, connection, connect)
-    else:
-        connection._connect, connection.read_response = watched_connect, watched_read
-    return writers, login
+def _abort_streams(connection: Connection) -> None:
+    for _, writer in filter(None, [*connection.arl_handshake.streams, redis_py.streams_of(connection)]):
+        writer.transport.abort()
 
 
-async def _connect(connection: Any, route: Any, writers: list[Any], login: list[str]) -> Link | Exception:
-    """What goes wrong is returned: a loop that ends reports whatever the tasks raise that it cancels."""
-    handled = sys.exc_info()[1]
+async def _run_handshake(connection: Connection, route: Setup) -> Link | Exception:
+    """Return an error instead of raising it: a loop that shuts down logs the errors of the tasks that it cancels."""
+    handshake, handled = connection.arl_handshake, sys.exc_info()[1]
     try:
-        if blocking.blocks(connection):
-            reader, writer = await blocking.connect(connection)
-            writers.append(writer)
-        else:
-            await connection.connect()
-            reader, writer = connection._reader, connection._writer
-        transport: Any = getattr(writer, "transport", None)
-        if not isinstance(reader, asyncio.StreamReader) or not hasattr(transport, "set_protocol"):
-            raise unsupported(connection)
-        if _says_more(reader, connection._parser):
-            raise route.errors.ConnectionError("The server said more than it was asked while connecting")
+        await route.before_handshake(connection)
+        reader, writer = await _open_streams(connection)
+        if unread_data(reader) or redis_py.parser_has_data(connection):
+            raise route.errors.ConnectionError(UNEXPECTED_DATA)
+        transport = cast(asyncio.Transport, writer.transport)  # a socket's transport also reads
         address = getattr(connection, "host", ""), getattr(connection, "port", 0)
         link = Link(transport, transport.write, reader, writer, address)
-        if str(getattr(connection, "protocol", None) or 2) != "2":  # its class took no protocol=2
-            await route.ask(link, "HELLO", 2)
-        await route.greet(link)
+        if str(getattr(connection, "protocol", None) or 2) != "2":  # its class rejected protocol=2
+            await route.execute(link, "HELLO", 2)
+        await route.after_handshake(link)
         return link
     except Exception as error:
-        return hidden(_reason(error, route, writers), login[-2:], handled)
+        return hidden(_root_cause(error, route, handshake.streams), handshake.credentials[-2:], handled)
 
 
-def _says_more(reader: Any, parser: Any) -> bool:
-    """Has the server sent more than the login has read? A part of it may be in the library's parser."""
-    native: Any = getattr(parser, "_reader", None)
-    if hasattr(native, "has_data"):  # hiredis and libvalkey
-        return bool(reader._buffer or native.has_data())
-    own = getattr(parser, "_buffer", None)  # of aioredis, without hiredis
-    return bool(reader._buffer or getattr(own, "length", 0))
+async def _open_streams(connection: Connection) -> Streams:
+    if isinstance(connection, SyncConnection):
+        opened = await blocking.connect(connection)
+        connection.arl_handshake.streams.append(opened)
+        return opened
+    await connection.connect()
+    if (streams := redis_py.streams_of(connection)) is None:
+        raise unsupported(connection)
+    return streams
 
 
-def _reason(error: Exception, route: Any, writers: list[Any]) -> Exception:
-    """What went wrong, where the library's error does not tell."""
-    for writer in writers:
-        # The server's last words: it may have hung up before anything was written.
-        if (unread := bytes(writer._reader._buffer)).startswith(b"-"):
-            said: Exception = route.server_error(unread[1:].partition(b"\r\n")[0].decode(errors="replace"))
-            return said
-    made: Exception = error
-    # uvloop raises a RuntimeError for the first, a StreamReader a ValueError for the second.
-    if isinstance(error, RuntimeError) and any(writer.is_closing() for writer in writers):
-        made = route.errors.ConnectionError("Connection closed by server.")
-    elif isinstance(error.__context__, asyncio.LimitOverrunError):
-        made = route.errors.ConnectionError("The server's greeting has a line without an end")
-    elif isinstance(error, PermissionError) and isinstance(error.__cause__, route.errors.ResponseError):
-        made = error.__cause__
-    return made
+def _root_cause(error: Exception, route: Setup, streams: Sequence[Streams]) -> Exception:
+    """Replace a library's error that hides why the handshake failed."""
+    for reader, _ in streams:
+        # The server may have sent an error and closed the connection before the first command.
+        if (unread := unread_data(reader)).startswith(b"-"):
+            return route.server_error(unread[1:].partition(b"\r\n")[0].decode(errors="replace"))
+    if isinstance(error, RuntimeError) and any(writer.is_closing() for _, writer in streams):  # uvloop
+        return route.errors.ConnectionError("Connection closed by server.")
+    if isinstance(error.__context__, asyncio.LimitOverrunError):
+        return route.errors.ConnectionError("The server's greeting has a line without an end")
+    if isinstance(error, PermissionError) and isinstance(error.__cause__, route.errors.ResponseError):
+        return error.__cause__
+    return error

@@ -1,4 +1,4 @@
-"""Which way a client gets: the one place that asks what a client is. The libraries are not imported."""
+"""Classify a client and select its route, without importing the optional client libraries."""
 
 from __future__ import annotations
 
@@ -7,38 +7,59 @@ import functools
 import importlib
 import importlib.util
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import TypeGuard, TypeVar, cast
 
 from .._core import _stand_in
 from .._log import log
 from .base import Route
 from .blocking import awaited
+from .clients import Client, awaitable_reply
 from .cluster import Node, NodeRoute, node_of, nodes_of
+from .cluster_client import ClusterClient
 from .direct import DirectRoute
-from .errors import CLIENTS, unsupported
+from .errors import CLIENT_CLASSES, unsupported
 from .overrides import overrides_commands, verbatim_executor
-from .redis_py import settings_of
+from .redis_py import Pool, SentinelPool, library_module, library_of, pool_or_client, settings_of
 from .relay import Relay, RelayRoute
-from .sentinel import MasterRoute
+from .sentinel import SentinelRoute
 
 T = TypeVar("T")
 
-_PARTS = frozenset({"Pipeline", "ClusterPipeline", "PubSub", "Monitor"})  # of a client, with its pool
+# These share a client's pool but do not execute commands as a client does.
+_CLIENT_HELPERS = frozenset({"Pipeline", "ClusterPipeline", "PubSub", "Monitor"})
 
-_substitute: Relay | None = None  # the client of every lock while a test has put one in its place
+_test_double: Relay | None = None
 
 
 def stand_in(relay: Relay | None) -> Relay | None:
-    """From now on every lock uses this one; None: its own client. Returns the last one."""
-    global _substitute
-    last, _substitute = _substitute, relay
+    """Make every lock use `relay` instead of its client, or undo that with None. Return the previous relay."""
+    global _test_double
+    previous, _test_double = _test_double, relay
     _stand_in(None if relay is None else relay.connection_pool)
-    return last
+    return previous
 
 
 def effective_client(client: T) -> T | Relay:
     """Return the client, or the relay that replaces it under `testing.server()`."""
-    return _substitute or client
+    return _test_double or client
+
+
+# ---- kinds of clients ----
+
+
+def is_cluster(client: object) -> TypeGuard[ClusterClient]:
+    """Tell whether the client is a RedisCluster or a ValkeyCluster."""
+    return not hasattr(client, "connection_pool") and any(
+        base.__module__.endswith(".cluster") and base.__name__ in CLIENT_CLASSES
+        for base in type(client).__mro__
+    )
+
+
+def is_blocking(client: object) -> bool:
+    """Tell whether the client is a synchronous one."""
+    connection_class = getattr(pool_or_client(client), "connection_class", None)
+    library, _, module = (library_module(connection_class) or library_module(type(client))).partition(".")
+    return library in ("redis", "valkey") and not module.startswith("asyncio")
 
 
 def may_rewrite_keys(client: object) -> bool:
@@ -49,41 +70,60 @@ def may_rewrite_keys(client: object) -> bool:
     return not isinstance(client, Relay) and overrides_commands(client)
 
 
-def errors_of(kind: object) -> Any:
-    """The exceptions of a class's library."""
-    return importlib.import_module(f"{_origin_of(kind)[0] or 'redis'}.exceptions")
+# ---- pools ----
 
 
-def pools_of(redis: object, blocking: bool = False) -> Sequence[object]:
-    """The connection pools of a client that sessions may belong to: on a cluster one for each node that was used.
+def pools_of(client: object, blocking: bool = False) -> Sequence[object]:
+    """Check a client, and return the pools that identify its sessions: on a cluster, one for each node in use.
 
-    blocking: it is for a lock of aioredlock_c.sync, which takes synchronous clients alone.
+    Args:
+        client: the `redis` argument of a lock.
+        blocking: whether a synchronous client is required, or else an asyncio client.
 
-    Raises TypeError, naming what is supported, for a client that is not.
+    Raises:
+        TypeError: the client is not supported.
     """
-    redis = _substitute or redis
-    for base in type(redis).__mro__:
-        if base.__name__ in _PARTS and _origin_of(base)[0]:
+    client = effective_client(client)
+    for base in type(client).__mro__:
+        if base.__name__ in _CLIENT_HELPERS and library_of(base):
             raise TypeError(f"redis must be the client itself, not its {base.__name__}")
-    if blocking is not is_blocking(redis) and not isinstance(redis, Relay):
-        raise unsupported(redis, blocking)
-    return nodes_of(redis) if is_cluster(redis) else [_pool_of(redis)]
+    if blocking is not is_blocking(client) and not isinstance(client, Relay):
+        raise unsupported(client, blocking)
+    return nodes_of(client) if is_cluster(client) else [_pool_of(client)]
 
 
-def pool_for(redis: object, name: str, refusal: str | None) -> object:
-    """The one for the lock of this name. refusal: what a server has said that has not got the key."""
-    redis = _substitute or redis
-    return node_of(redis, name, refusal) if is_cluster(redis) else _pool_of(redis)
+def pool_for(client: object, name: str, redirect: str | None) -> object:
+    """Return the pool that identifies the session for a key. `redirect` is a MOVED reply for that key, if any."""
+    client = effective_client(client)
+    return node_of(client, name, redirect) if is_cluster(client) else _pool_of(client)
 
 
-def encoding_of(pool: object) -> str:
-    """How the client writes text, as the names of keys."""
-    encoding = str(settings_of(pool).get("encoding", "utf-8"))
-    return codecs.lookup(encoding).name
+def _pool_of(client: object) -> object:
+    if isinstance(client, Relay):
+        return client.connection_pool
+    pool = getattr(client, "connection_pool", None)
+    if not library_of(getattr(pool, "connection_class", None)):
+        names = {base.__name__ for base in type(client).__mro__}
+        if names.isdisjoint(CLIENT_CLASSES) or not library_of(type(client)):
+            raise unsupported(client)
+        return client  # an unknown library version, for which route_of falls back to a relay
+    if not getattr(pool, "is_master", True):
+        raise TypeError(
+            "redis is a client of replicas (Sentinel.slave_for): a lock needs the primary (master_for)"
+        )
+    return pool
+
+
+# ---- encodings ----
+
+
+def encoding_of(client_or_pool: object) -> str:
+    """Return the canonical name of the encoding in which a client writes keys."""
+    return codecs.lookup(str(settings_of(client_or_pool).get("encoding", "utf-8"))).name
 
 
 def encoded(encoding: str, name: str) -> bytes:
-    """The name of a key as a client with another encoding than UTF-8 writes it."""
+    """Encode a lock's name as its client would."""
     key = name.encode(encoding, "surrogateescape")
     if key != name.encode("utf-8", "surrogateescape"):
         _warn_of_encoding(encoding)
@@ -92,7 +132,6 @@ def encoded(encoding: str, name: str) -> bytes:
 
 @functools.cache
 def _warn_of_encoding(encoding: str) -> None:
-    """Once: the two kinds of processes would both hold the lock."""
     log.warning(
         "names of locks are written in %s, as your client writes keys. Processes with aioredlock_c 0.1 write UTF-8 "
         "and do not see locks whose names are not ASCII: stop those processes",
@@ -100,77 +139,41 @@ def _warn_of_encoding(encoding: str) -> None:
     )
 
 
-def route_of(redis: Any, pool: Any) -> Route:
-    """How locks reach the server of a client's pool; opens nothing.
+# ---- routes ----
 
-    Raises what the library raises for arguments that its connection refuses.
+
+def route_of(client: Client, pool: object) -> Route:
+    """Create the route for a result of `pool_for`, without connecting.
+
+    Raises:
+        Exception: the library's error for connection arguments that it rejects.
     """
-    redis = _substitute or redis
-    if isinstance(redis, Relay):
-        return redis._route
+    client = effective_client(client)
+    if isinstance(client, Relay):
+        return client._route
+    pool = cast(Pool, pool)  # an unknown library version may differ, which raises AttributeError below
     try:
-        if _is_fake(pool.connection_class):
-            return RelayRoute(_execute_of(redis))
-        errors = errors_of(pool.connection_class)
+        if _is_fakeredis(pool.connection_class):
+            return RelayRoute(functools.partial(_execute, client))
         if isinstance(pool, Node):
-            return NodeRoute(pool, errors)
-        if hasattr(pool, "sentinel_manager"):
-            return MasterRoute(pool, errors)
-        return DirectRoute(pool, errors)
+            return NodeRoute(pool)
+        return SentinelRoute(pool) if _uses_sentinel(pool) else DirectRoute(pool)
     except AttributeError as error:
-        _warn_of_unknown(_origin_of(type(redis))[0], str(error))
-        return RelayRoute(_execute_of(redis), repeats=True)
+        _warn_of_unknown(library_of(type(client)), str(error))
+        return RelayRoute(functools.partial(_execute, client), repeats=True)
 
 
-def _execute_of(redis: Any) -> Any:
-    """What has the client send a command, as a coroutine function."""
-
-    def execute(*command: object) -> object:
-        return verbatim_executor(redis)(*command)
-
-    return functools.partial(awaited, execute) if is_blocking(redis) else execute
+async def _execute(client: Client, *command: object) -> object:
+    execute = verbatim_executor(client)
+    return await (awaited(execute, *command) if is_blocking(client) else awaitable_reply(execute(*command)))
 
 
-def is_cluster(redis: object) -> bool:
-    """Is it a cluster client of redis-py or valkey-py?"""
-    return not hasattr(redis, "connection_pool") and any(
-        base.__module__.endswith(".cluster") and base.__name__ in CLIENTS for base in type(redis).__mro__
-    )
+def _uses_sentinel(pool: Pool) -> TypeGuard[SentinelPool]:
+    return hasattr(pool, "sentinel_manager")
 
 
-def is_blocking(redis: object) -> bool:
-    """Is it a synchronous client?"""
-    kind = getattr(getattr(redis, "connection_pool", redis), "connection_class", type(redis))
-    return not _origin_of(kind)[1]
-
-
-def _origin_of(kind: object) -> tuple[str, bool]:
-    """The library that a class comes from, if it is one that we know; and whether the class is for event loops."""
-    for base in getattr(kind, "__mro__", ()):
-        library, _, module = base.__module__.partition(".")
-        if library in ("redis", "valkey", "aioredis"):
-            return library, library == "aioredis" or module.startswith("asyncio")
-    return "", True
-
-
-def _pool_of(redis: object) -> object:
-    if isinstance(redis, Relay):
-        return redis.connection_pool
-    pool = getattr(redis, "connection_pool", None)
-    if not _origin_of(getattr(pool, "connection_class", None))[0]:
-        names = {base.__name__ for base in type(redis).__mro__}
-        if names.isdisjoint(CLIENTS) or not _origin_of(type(redis))[0]:
-            raise unsupported(redis)
-        return redis  # of a version that we do not know: route_of finds that out
-    if not getattr(pool, "is_master", True):
-        raise TypeError(
-            "redis is a client of replicas (Sentinel.slave_for): a lock needs the primary (master_for)"
-        )
-    return pool
-
-
-def _is_fake(connection_class: type[object]) -> bool:
-    """Is it of fakeredis? Derived from redis-py's class, but nothing is ever sent."""
+def _is_fakeredis(connection_class: type) -> bool:
+    """Recognize fakeredis, whose connections derive from redis-py's but have no socket."""
     fake = any(base.__module__.partition(".")[0] == "fakeredis" for base in connection_class.__mro__)
     if fake and importlib.util.find_spec("lupa") is None:
         raise ImportError('locks on fakeredis need its scripts: pip install "fakeredis[lua]"')
@@ -178,12 +181,11 @@ def _is_fake(connection_class: type[object]) -> bool:
 
 
 @functools.cache
-def _warn_of_unknown(package: str, what: str) -> None:
-    """Once, not for each session."""
+def _warn_of_unknown(package: str, reason: str) -> None:
     log.warning(
         "%s %s is not known to this version of aioredlock_c (%s): its client sends the commands of locks; a busy lock "
         "is polled for",
         package,
         getattr(importlib.import_module(package), "__version__", ""),
-        what,
+        reason,
     )

@@ -1,4 +1,4 @@
-"""What the exceptions of client libraries mean; and the one for a client that cannot be served."""
+"""Classify the exceptions of client libraries, and describe an unsupported client."""
 
 from __future__ import annotations
 
@@ -6,61 +6,70 @@ import re
 import socket
 from collections.abc import Iterator
 
-# Errors of the resolver that a name is simply not there, as opposed to "try again".
+# Resolver errors that mean "no such name", as opposed to "try again".
 _NO_NAME = frozenset(
     getattr(socket, name) for name in ("EAI_NONAME", "EAI_NODATA", "EAI_ADDRFAMILY") if hasattr(socket, name)
 )
-# Servers say so while something passes. The libraries make classes of some, without these words.
-_PASSING = re.compile(
+# Transient error replies. The libraries convert some to classes and drop the error code.
+_TRANSIENT = re.compile(
     r"\b(LOADING|BUSY|TRYAGAIN|CLUSTERDOWN|MASTERDOWN|NOREPLICAS|MISCONF|OOM|READONLY)\b|"
     r"^(TryAgain|ClusterDown|MasterDown|OutOfMemory|ReadOnly)Error:"
 )
 
+UNEXPECTED_DATA = "The server said more than it was asked while connecting"
 SUPPORTED = (
     "redis.asyncio.Redis or RedisCluster (redis-py 5.0 or later), valkey.asyncio.Valkey or ValkeyCluster (valkey-py), "
     "what Sentinel.master_for() of both returns, or aioredis.Redis (aioredis 2.0.1, on Python 3.10); "
     "any other by aioredlock_c.Relay"
 )
-CLIENTS = frozenset({"Redis", "Valkey", "RedisCluster", "ValkeyCluster"})
+CLIENT_CLASSES = frozenset({"Redis", "Valkey", "RedisCluster", "ValkeyCluster"})
 
 
 def names_of(error: BaseException) -> set[str]:
-    """Of the error's classes. Each library has a ConnectionError of its own."""
+    """Return the names of the error's classes. Each library has its own ConnectionError, for example."""
     return {each.__name__ for each in type(error).__mro__}
 
 
 def chain(error: BaseException | None) -> Iterator[BaseException]:
-    """The error and what it came from."""
+    """Yield the error and its causes."""
     while error is not None:
         yield error
         error = error.__cause__ or error.__context__
 
 
 def retold(error: Exception, text: str, default: type[Exception] = ConnectionError) -> Exception:
-    """An exception of the same class with this text."""
+    """Return a new exception of the same class with another message."""
     try:
         return type(error)(text)
-    except Exception:  # its class wants other arguments
+    except Exception:  # its class requires other arguments
         return default(text)
 
 
 def is_outage(error: BaseException) -> bool:
-    """Does the client say that it cannot reach the server?"""
-    names, lasting = names_of(error), {"AuthenticationError", "AuthorizationError", "MaxConnectionsError"}
-    return not names.isdisjoint({"ConnectionError", "TimeoutError"}) and names.isdisjoint(lasting)
+    """Tell whether the error means that the server is unreachable."""
+    names, excluded = names_of(error), {"AuthenticationError", "AuthorizationError", "MaxConnectionsError"}
+    return not names.isdisjoint({"ConnectionError", "TimeoutError"}) and names.isdisjoint(excluded)
 
 
-def is_final(error: Exception, known: bool) -> bool:
-    """Is it something to be set right, as a wrong password, database, certificate, name or argument, and no weather?
+def failed_to_connect(error: BaseException) -> bool:
+    """Tell whether an outage occurred while opening a socket. The libraries show that only in the message."""
+    return "connecting to" in str(error)
 
-    known: a server has served this client before: nothing is, but that the interpreter, or the loop's threads, end.
+
+def is_final(error: Exception, has_worked: bool) -> bool:
+    """Tell whether an error is permanent, such as a wrong password, database, certificate or host name.
+
+    Args:
+        error: the error of a connection attempt.
+        has_worked: whether a server has served this client before. Then its settings are right, and only the shutdown
+            of the interpreter or of the loop's executor is permanent.
     """
     causes, names = list(chain(error)), names_of(error)
-    ends = any(isinstance(each, RuntimeError) and "shutdown" in str(each) for each in causes)
-    if known or ends:
-        return ends
+    shutting_down = any(isinstance(each, RuntimeError) and "shutdown" in str(each) for each in causes)
+    if has_worked or shutting_down:
+        return shutting_down
     if names.isdisjoint({"ConnectionError", "TimeoutError", "OSError"}):
-        return not _PASSING.search(f"{type(error).__name__}: {error}")
+        return not _TRANSIENT.search(f"{type(error).__name__}: {error}")
     return any(
         names_of(cause) & {"AuthenticationError", "SSLCertVerificationError"}
         or (isinstance(cause, socket.gaierror) and cause.errno in _NO_NAME)
@@ -69,14 +78,16 @@ def is_final(error: Exception, known: bool) -> bool:
 
 
 def forbids_scripts(error: object) -> bool:
-    """Does the server run no scripts, or none that could renew a lock? Redis 6 has other quotation marks."""
+    """Tell whether the server refuses the scripts that renew a lock. Redis 6 quotes commands with backticks."""
     return re.search(r"['`]eval['`]|scripting engine|non deterministic", str(error).lower()) is not None
 
 
 def unsupported(redis: object, blocking: bool = False) -> TypeError:
-    """The TypeError for a client that cannot be served. It names the type alone: a repr may show a password.
+    """Create the error for an unsupported client. It names only the type, because a repr may show a password.
 
-    blocking: a synchronous one is wanted.
+    Args:
+        redis: the rejected object.
+        blocking: whether a synchronous client is required.
     """
     kind = type(redis)
     name = f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins.")
@@ -86,6 +97,6 @@ def unsupported(redis: object, blocking: bool = False) -> TypeError:
         return TypeError(
             f"redis must be a synchronous client, not {name}: aioredlock_c.Lock takes those of asyncio"
         )
-    elif any(base.__name__ in CLIENTS for base in kind.__mro__):
+    elif any(base.__name__ in CLIENT_CLASSES for base in kind.__mro__):
         name += " (a synchronous client: aioredlock_c.sync.Lock takes it)"
     return TypeError(f"redis must be an asyncio client, not {name}. Supported: {SUPPORTED}")

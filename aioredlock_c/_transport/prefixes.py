@@ -17,12 +17,12 @@ from collections.abc import Callable
 from .._compat import asyncio as compat
 from .._log import log
 from .clients import Client
-from .detect import effective_client, encoding_of, errors_of
+from .detect import effective_client, encoding_of
 from .detect import may_rewrite_keys as may_rewrite_keys
 from .errors import is_final, names_of
 from .overrides import record_rewrite
 from .queries import send, send_sync, written_key
-from .redis_py import pool_or_client
+from .redis_py import errors_of, pool_or_client
 
 FIRST_RETRY_DELAY = 0.05  # seconds; it doubles with each failure
 MAX_RETRY_DELAY = 0.4  # seconds

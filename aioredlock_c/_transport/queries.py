@@ -6,21 +6,21 @@ import asyncio
 import contextlib
 import functools
 import hashlib
-import inspect
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 from urllib.parse import unquote_to_bytes
 
 from .._compat.asyncio import timeout
+from .._compat.gevent import in_thread
 from .._keys import fence_key
 from . import redis_py
 from .blocking import awaited
-from .clients import Client
+from .clients import Client, awaitable_reply
 from .cluster import address_of
-from .detect import effective_client, encoding_of, errors_of, is_blocking, is_cluster, may_rewrite_keys
-from .errors import is_outage, names_of
+from .detect import effective_client, encoding_of, is_blocking, is_cluster, may_rewrite_keys
+from .errors import failed_to_connect, is_outage, names_of
 from .limiter import task_limiter, thread_limiter
 from .redact import hidden
 from .relay import Relay
@@ -44,7 +44,8 @@ local US_PER_SECOND, US_PER_MS, MS_PER_DAY = 1000000, 1000, 24 * 60 * 60 * 1000
 local holder = redis.call('GET', lock_key) or ''
 if string.sub(holder, 1, #uuid) ~= uuid then return NOT_HELD end
 
-local seconds, microseconds = unpack(redis.call('TIME'))
+local time = redis.call('TIME')
+local seconds, microseconds = time[1], time[2]
 local previous = redis.call('GET', fence_key) or 0
 local token = math.max(seconds * US_PER_SECOND + microseconds, previous + 1)
 
@@ -146,7 +147,7 @@ async def send(client: Client, query: Query[T]) -> T:
             if not is_outage(failure):
                 break
         if type(failure) is asyncio.TimeoutError:
-            failure = errors_of(type(request.client)).TimeoutError("the server does not answer")
+            failure = redis_py.errors_of(type(request.client)).TimeoutError("the server does not answer")
         raise hidden(failure, await _credentials(request.client), handled)
 
     return await task_limiter(request.client, request.node).run(attempts)
@@ -162,9 +163,7 @@ def send_sync(client: Client, query: Query[T]) -> T:
                 return request.execute_sync()
             except Exception as error:
                 failure = error
-            if not is_outage(failure) or "connecting to" in str(
-                failure
-            ):  # a new connection has failed already
+            if not is_outage(failure) or failed_to_connect(failure):
                 break
         raise hidden(failure, _credentials_sync(client), sys.exc_info()[1])
 
@@ -176,13 +175,15 @@ class _Request(Generic[T]):
 
     def __init__(self, client: Client, query: Query[T]) -> None:
         self.client, self._query = client, query
-        self._rewrites = may_rewrite_keys(client)
+        self._uses_evalsha = may_rewrite_keys(client) or (
+            query.command[0] == "GET" and redis_py.always_decodes(client)
+        )
         self._is_cluster = is_cluster(client)
         # Each node has its own pool and its own outages. The node of a rewritten key is not known.
-        self.node = address_of(client, query.name) if self._is_cluster and not self._rewrites else None
+        self.node = address_of(client, query.name) if is_cluster(client) and not self._uses_evalsha else None
 
     def execute_sync(self) -> T:
-        for load in self._script_loaders() if self._rewrites else ():
+        for load in self._script_loaders() if self._uses_evalsha else ():
             with _suppress_error("NoScriptError"):
                 return self._parse(self._call())
             with _suppress_error("ResponseError"):
@@ -191,18 +192,17 @@ class _Request(Generic[T]):
 
     async def execute(self) -> T:
         if is_blocking(self.client):
-            result: T = await awaited(self.execute_sync)
-            return result
-        for load in self._script_loaders() if self._rewrites else ():
+            return await in_thread(self.execute_sync, lambda result: None)
+        for load in self._script_loaders() if self._uses_evalsha else ():
             with _suppress_error("NoScriptError"):
-                return self._parse(await _awaitable(self._call()))
+                return self._parse(await awaitable_reply(self._call()))
             with _suppress_error("ResponseError"):
-                await _awaitable(load())
-        return self._parse(await _awaitable(self._call()))
+                await awaitable_reply(load())
+        return self._parse(await awaitable_reply(self._call()))
 
     def _call(self) -> object:
         client, query = self.client, self._query
-        if self._rewrites:
+        if self._uses_evalsha:
             evalsha = getattr(client, "evalsha", None) or functools.partial(client.execute_command, "EVALSHA")
             return evalsha(_REWRITTEN_SHA, 1, *map(self._argument, (query.name, *query.operation)))
         command, verb = query.command, query.command[0]
@@ -234,7 +234,7 @@ class _Request(Generic[T]):
     def _parse(self, reply: object) -> T:
         if isinstance(reply, str):
             reply = reply.encode(encoding_of(self.client), "surrogateescape")
-        if self._rewrites and isinstance(reply, bytes):
+        if self._uses_evalsha and isinstance(reply, bytes):
             reply = unquote_to_bytes(reply)
         return self._query.parse(reply)
 
@@ -247,12 +247,6 @@ def _suppress_error(class_name: str) -> Iterator[None]:
     except Exception as error:
         if class_name not in names_of(error):
             raise
-
-
-def _awaitable(result: object) -> Awaitable[object]:
-    if not inspect.isawaitable(result):
-        raise TypeError(f"The client's execute_command must return an awaitable, not {type(result).__name__}")
-    return result
 
 
 def _string(reply: object) -> bytes:
@@ -284,6 +278,7 @@ async def _credentials(client: object) -> Sequence[str]:
     if fetch is None:
         return _credentials_sync(client)
     try:
-        return [redis_py.text_of(part) for part in await awaited(fetch)]
+        credentials = await awaited(fetch)
     except Exception:
         return ()
+    return [redis_py.text_of(part) for part in credentials] if isinstance(credentials, Iterable) else ()

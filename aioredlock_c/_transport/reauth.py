@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import weakref
 from collections.abc import Callable, Mapping
-from typing import Protocol
+from typing import Protocol, TypeGuard
 
 from .._core import _sessions
 
@@ -30,34 +30,34 @@ class Pool(Protocol):
     re_auth_callback: Callable[[Token], object]
 
 
-_wrapped_pools: weakref.WeakValueDictionary[int, Pool] = (
-    weakref.WeakValueDictionary()
-)  # by id(): nodes can be equal
+# By id(), because nodes can be equal.
+_wrapped_pools: weakref.WeakValueDictionary[int, Pool] = weakref.WeakValueDictionary()
 _node_subclasses: dict[type, type] = {}
 
 
-def forward_tokens(pool: Pool) -> None:
+def forward_tokens(pool: object) -> None:
     """Make sessions authenticate again whenever this pool does. Further calls have no effect."""
-    if not hasattr(pool, "re_auth_callback") or type(pool) in _node_subclasses.values():
+    if not _receives_tokens(pool) or type(pool) in _node_subclasses.values():
         return
-    if not hasattr(
-        pool, "__dict__"
-    ):  # a cluster node has __slots__, so only a subclass can override a method
+    if not hasattr(pool, "__dict__"):
+        # A cluster node has __slots__, so only a subclass can override a method.
         pool.__class__ = _node_subclass(type(pool))
     elif id(pool) not in _wrapped_pools:
         _wrapped_pools[id(pool)] = pool
-        pool.re_auth_callback = functools.partial(
-            _forward, weakref.ref(pool), vars(pool).get("re_auth_callback")
-        )
+        # Weak, because a cycle would keep a dropped pool's sockets open until the next collection.
+        reference, override = weakref.ref(pool), vars(pool).get("re_auth_callback")
+        pool.re_auth_callback = functools.partial(_forward, reference, override)
+
+
+def _receives_tokens(pool: object) -> TypeGuard[Pool]:
+    return hasattr(pool, "re_auth_callback")
 
 
 def _forward(
     reference: weakref.ref[Pool], override: Callable[[Token], object] | None, token: Token
 ) -> object:
     """Notify sessions, then call the pool's method, or the `override` that the application had set on the pool."""
-    pool = (
-        reference()
-    )  # weak, because a cycle would keep a dropped pool's sockets open until the next collection
+    pool = reference()
     if pool is None:
         return None
     _notify_sessions(pool, token)

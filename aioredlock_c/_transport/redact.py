@@ -1,4 +1,4 @@
-"""Keeps what a client logs in with out of every text: servers and proxies repeat what they do not understand."""
+"""Redact credentials from messages. Servers and proxies echo commands that they do not understand."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from collections.abc import Sequence
 
 from .errors import chain, retold
 
-CUT = 8  # characters: the beginning of a password is hidden, too, where it has so many
+MIN_PASSWORD_PREFIX = 8  # characters; a truncated password is redacted if at least this much of it appears
 
-# A password that is found in these words may stand in any message: it is hidden only where a command is repeated.
+# A password that occurs in these common words is redacted only inside an echoed command.
 _ORDINARY = """
 err unknown command auth hello with args beginning with: client sent auth, but no password is set. auth <password>
 called without any password configured for the default user. are you sure your configuration is correct? wrongpass
@@ -20,32 +20,31 @@ reset timeout reading writing from socket max number of clients reached loading 
 read only replica noreplicas not enough good replicas misconf rdb snapshot oom noperm permissions access keys
 clusterdown the cluster is down hash slot moved ask master primary sentinel node host name port database index syntax
 """
-_REPEATED = re.compile(
+_ECHOED_AUTH = re.compile(
     r"(\bAUTH\b.*beginning with:|beginning with:(?=.*\bAUTH\b)).*", re.IGNORECASE | re.DOTALL
 )
 
 
-def hide(text: str, login: Sequence[str]) -> str:
-    """The text without what is repeated of a login: a user name and a password, or that alone. From the password on
-    nothing is left."""
-    text = _REPEATED.sub(r"\1 ***", text)
-    if not any(login[-1:]):
+def hide(text: str, credentials: Sequence[str]) -> str:
+    """Cut a message off at the password. `credentials` is a user name and a password, or only a password."""
+    text = _ECHOED_AUTH.sub(r"\1 ***", text)
+    if not any(credentials[-1:]):
         return text
-    password, folded = login[-1].casefold(), text.casefold()
-    length = min(len(password), CUT)
+    password, folded = credentials[-1].casefold(), text.casefold()
+    length = min(len(password), MIN_PASSWORD_PREFIX)
     while length < len(password) and password[:length] in _ORDINARY:
         length += 1
-    said = f"({re.escape(password[:length])})"
+    pattern = f"({re.escape(password[:length])})"
     if password.isdigit() or password[:length] in _ORDINARY:
-        said = rf"(?:\bauth (?:\S+ )?|['\"`]){said}(?!\w)"
-    found = re.search(said, folded)
+        pattern = rf"(?:\bauth (?:\S+ )?|['\"`]){pattern}(?!\w)"
+    found = re.search(pattern, folded)
     if found is None:
         return text
-    shown = text if len(text) == len(folded) else folded  # as that of a sharp s
+    shown = text if len(text) == len(folded) else folded  # folding can change the length, as for a sharp s
     return f"{shown[: found.start(1)]}***"
 
 
-def hidden(error: Exception, login: Sequence[str], handled: BaseException | None = None) -> Exception:
+def hidden(error: Exception, credentials: Sequence[str], handled: BaseException | None = None) -> Exception:
     """Return the error, or a copy of it whose message shows no credentials.
 
     Tracebacks are dropped, because their local variables hold credentials. Clearing the frames instead would end a
@@ -53,13 +52,13 @@ def hidden(error: Exception, login: Sequence[str], handled: BaseException | None
 
     Args:
         error: the exception that the client raised.
-        login: the user name and the password, or the password alone.
+        credentials: the user name and the password, or the password alone.
         handled: the exception that the application was handling before the failed call. Python chains it to `error`,
             but it belongs to the application and keeps its traceback.
     """
     chained = [error, *itertools.takewhile(lambda each: each is not handled, list(chain(error))[1:])]
-    for each in chained if any(login) else ():
+    for each in chained if any(credentials) else ():
         each.__traceback__ = None
-    said = [str(each) for each in chained]
-    shown = [hide(text, login) for text in said]
-    return error if shown == said else retold(error, shown[0])
+    messages = [str(each) for each in chained]
+    redacted = [hide(text, credentials) for text in messages]
+    return error if redacted == messages else retold(error, redacted[0])

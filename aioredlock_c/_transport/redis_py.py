@@ -1,10 +1,77 @@
-"""Typed adapter for redis-py and its forks, valkey-py and aioredis."""
+"""Typed adapter for redis-py and its forks, valkey-py and aioredis. No other module uses their private names.
+
+A lock connection is opened by the client's own connection class, which gives it the client's TLS settings, credentials
+and custom setup. The libraries have no public way to observe that or to give up the socket afterwards.
+
+Private name             Why it is needed
+_connect                 to choose the address, and to close a socket whose setup is cancelled
+_connection_arguments    to verify the certificate against the host name when connecting to an address (asyncio)
+_wrap_socket_with_ssl    the same for synchronous connections
+_reader, _writer, _sock  to take over the socket
+_parser                  to convert error replies to the library's exceptions
+_reader, _buffer         of the parser: to detect data that would be lost with the parser
+_retries, _backoff       to read a retry policy and to turn off our copy; redis-py 5.0.0 has no accessors
+_base, _cap              to bound a jittered backoff without drawing from the global random generator
+_force_master_ip         to honor that argument of Sentinel
+_execute_command         to detect and bypass an override that rewrites keys
+
+tests/python/transport/test_redis_py.py checks each name against the installed libraries.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import asyncio
+import contextlib
+import copy
+import importlib
+import inspect
+import math
+import socket
+import types
+import weakref
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Protocol
+
+from .addresses import AddressChooser, is_host_name
 
 LIBRARIES = frozenset({"redis", "valkey", "aioredis"})
+
+# ---- libraries ----
+
+
+class Errors(Protocol):
+    """A library's `exceptions` module."""
+
+    @property
+    def ConnectionError(self) -> type[Exception]: ...  # noqa: N802
+
+    @property
+    def TimeoutError(self) -> type[Exception]: ...  # noqa: N802
+
+    @property
+    def ResponseError(self) -> type[Exception]: ...  # noqa: N802
+
+
+def library_module(cls: object) -> str:
+    """Return the module of the nearest base class that a supported library defines, or ""."""
+    for base in cls.__mro__ if isinstance(cls, type) else ():
+        if base.__module__.partition(".")[0] in LIBRARIES:
+            return base.__module__
+    return ""
+
+
+def library_of(cls: object) -> str:
+    """Return the package name of the library that a class derives from, or ""."""
+    return library_module(cls).partition(".")[0]
+
+
+def errors_of(cls: object) -> Errors:
+    """Return the exceptions of a class's library, by default redis-py's."""
+    return importlib.import_module(f"{library_of(cls) or 'redis'}.exceptions")
+
+
+# ---- clients and pools ----
 
 # The methods through which a script of redis-py's lock passes. A subclass can rewrite keys in any of them.
 COMMAND_METHODS = ("evalsha", "execute_command", "_execute_command")
@@ -26,10 +93,16 @@ def settings_of(client: object) -> Mapping[str, object]:
 
 def max_connections(client: object) -> int | None:
     """Return the size of the client's pool (per node on a cluster), if it is known."""
+    client = getattr(getattr(client, "execute_command", None), "__self__", client)  # a relay's real client
     size = getattr(pool_or_client(client), "max_connections", None) or settings_of(client).get(
         "max_connections"
     )
     return size if isinstance(size, int) else None
+
+
+def always_decodes(client: object) -> bool:
+    """Tell whether the client decodes replies even with RAW_REPLY."""
+    return bool(settings_of(client).get("decode_responses")) and library_of(type(client)) == "aioredis"
 
 
 def caches_replies(client: object) -> bool:
@@ -50,9 +123,354 @@ def execute_methods(client_class: type) -> list[Callable[..., object]]:
     """
     is_cluster = hasattr(client_class, "keyslot")
     names = ["execute_command"] if is_cluster else ["_execute_command", "execute_command"]
-    return [vars(base)[name] for name in names for base in client_class.__mro__ if name in vars(base)]
+    # The libraries' other base classes only declare an empty method.
+    bases = [base for base in client_class.__mro__ if base.__module__.endswith((".client", ".cluster"))]
+    return [vars(base)[name] for name in names for base in bases if name in vars(base)]
 
 
 def text_of(value: object) -> str:
     """Convert an argument or a reply, which the libraries allow to be bytes, to text."""
     return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+
+
+class Pool(Protocol):
+    """A connection pool, or a node of an asyncio cluster client."""
+
+    @property
+    def connection_class(self) -> type: ...
+
+    @property
+    def connection_kwargs(self) -> Mapping[str, object]: ...
+
+
+class PooledClient(Protocol):
+    connection_pool: Pool
+
+
+class Sentinel(Protocol):
+    sentinels: Sequence[PooledClient]
+
+
+class SentinelPool(Pool, Protocol):
+    service_name: str
+    sentinel_manager: Sentinel
+
+
+def forced_primary_host(sentinel: Sentinel) -> str | None:
+    """Return the host that replaces the one that the sentinels report, if the application has set one."""
+    return getattr(sentinel, "_force_master_ip", None)
+
+
+# ---- retry policies ----
+
+MAX_COUNTED_RETRIES = 1000
+BACKOFF_SAMPLES = 5  # runs of a custom backoff, which may be random
+
+# The libraries' jittered backoffs draw from the global generator, which the application may have seeded, so they are
+# not run. After n failures each waits at most min(cap, base * factor**n). The values are the factors.
+_JITTERED = {
+    "FullJitterBackoff.compute": 2,
+    "EqualJitterBackoff.compute": 2,
+    "ExponentialWithJitterBackoff.compute": 2,
+    "DecorrelatedJitterBackoff.compute": 3,
+}
+
+
+class _Retry(Protocol):
+    _retries: int
+
+
+class _Backoff(Protocol):
+    _base: float  # seconds; these two exist in the jittered backoffs
+    _cap: float
+
+    def reset(self) -> None: ...
+
+    def compute(self, failures: int) -> float: ...
+
+
+def retry_count(retry: object) -> int:
+    """Return how often a client library's `Retry` repeats a command, up to MAX_COUNTED_RETRIES."""
+    retries: float = getattr(retry, "_retries", 0)
+    return MAX_COUNTED_RETRIES if retries < 0 else int(min(retries, MAX_COUNTED_RETRIES))
+
+
+def retry_budget(retry: object) -> float:
+    """Return the longest time, in seconds, that a client library's `Retry` waits over all its attempts."""
+    retries: int = getattr(retry, "_retries", 0)
+    backoff: _Backoff | None = getattr(retry, "_backoff", None)
+    if retries < 0:
+        return math.inf
+    if backoff is None:
+        return 0.0
+    retries = retry_count(retry)
+    is_builtin = getattr(backoff.compute, "__module__", "") in ("redis.backoff", "valkey.backoff")
+    if is_builtin and backoff.compute.__qualname__ in _JITTERED:
+        factor = _JITTERED[backoff.compute.__qualname__]
+        total, delay = 0.0, float(backoff._base * factor)
+        for _ in range(retries):
+            total += min(backoff._cap, delay)
+            delay *= factor
+        return total
+    return max(_sample(backoff, retries) for _ in range(BACKOFF_SAMPLES))
+
+
+def _sample(backoff: _Backoff, retries: int) -> float:
+    """Add up the delays of a copy: a backoff may have state, and the client may be using it."""
+    try:
+        backoff = copy.deepcopy(backoff)
+    except TypeError:  # it holds a mutex, for example
+        backoff = copy.copy(backoff)
+    backoff.reset()
+    return sum(float(backoff.compute(failures)) for failures in range(1, retries + 1))
+
+
+# ---- connections ----
+
+# Overrides for pool arguments that need RESP3 or keep the pool alive.
+_DISABLED_FEATURES: Mapping[str, object] = {
+    "maint_notifications_config": None,
+    "maint_notifications_pool_handler": None,
+    "oss_cluster_maint_notifications_handler": None,
+    "event_dispatcher": None,
+    "cache_enabled": False,
+    "client_cache": None,
+}
+MAX_ERROR_BYTES = 1024
+
+Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+@dataclass(repr=False)
+class Handshake:
+    """What a connection records while the library sets it up.
+
+    Attributes:
+        addresses: chooses among the addresses of a host name.
+        host_name: the name to verify the certificate against, while the connection's `host` is an address.
+        streams: all that were opened. The library may drop a stream that is still closing.
+        credentials: the arguments of AUTH, wherever the library got them.
+    """
+
+    addresses: AddressChooser
+    host_name: str | None = None
+    streams: list[Streams] = field(default_factory=list)
+    credentials: list[str] = field(default_factory=list)
+
+    def record_command(self, command: Sequence[object]) -> None:
+        if "AUTH" in command:  # also HELLO 3 AUTH
+            self.credentials += map(text_of, command[command.index("AUTH") + 1 :])
+
+
+class _Parser(Protocol):
+    def parse_error(self, response: str) -> Exception: ...
+
+
+class _LibraryConnection:
+    """Declares, for the type checker, what the mixins below inherit from the client's connection class."""
+
+    host: str
+    port: int
+    socket_type: int  # the address family, despite its name
+    socket_timeout: float | None
+    socket_connect_timeout: float | None
+    retry: _Retry
+    connection_pool: object  # Sentinel only
+    _parser: _Parser
+
+
+class _LibraryAsyncConnection(_LibraryConnection):
+    _reader: asyncio.StreamReader | None
+    _writer: asyncio.StreamWriter | None
+
+    if TYPE_CHECKING:
+
+        async def connect(self) -> None: ...
+        async def send_command(self, *command: object, **options: object) -> None: ...
+        async def read_response(self, *arguments: object, **options: object) -> object: ...
+        async def _connect(self) -> None: ...
+        def _connection_arguments(self) -> Mapping[str, object]: ...
+
+
+class _LibrarySyncConnection(_LibraryConnection):
+    _sock: socket.socket | None
+
+    if TYPE_CHECKING:
+
+        def connect(self) -> None: ...
+        def disconnect(self) -> None: ...
+        def can_read(self, timeout: float) -> bool: ...
+        def send_command(self, *command: object, **options: object) -> None: ...
+        def _connect(self) -> socket.socket: ...
+        def _wrap_socket_with_ssl(self, plain: socket.socket) -> socket.socket: ...
+
+
+class AsyncConnection(_LibraryAsyncConnection):
+    """Mixin that makes an asyncio connection record its handshake."""
+
+    arl_handshake: Handshake
+
+    async def _connect(self) -> None:
+        handshake, uses_tls = self.arl_handshake, bool(getattr(self, "ssl_context", None))
+        if _can_choose_address(self) and (not uses_tls or hasattr(super(), "_connection_arguments")):
+            handshake.host_name = self.host if uses_tls else None
+            await handshake.addresses.connect(self, super()._connect)
+        else:
+            await super()._connect()
+        if (streams := streams_of(self)) is not None:
+            handshake.streams.append(streams)
+
+    def _connection_arguments(self) -> Mapping[str, object]:
+        # The name must not go into the TLS context, which redis-py shares between clients.
+        arguments, name = super()._connection_arguments(), self.arl_handshake.host_name
+        return arguments if name is None else {**arguments, "server_hostname": name}
+
+    async def send_command(self, *command: object, **options: object) -> None:
+        self.arl_handshake.record_command(command)
+        await super().send_command(*command, **options)
+
+    async def read_response(self, *arguments: object, **options: object) -> object:
+        try:
+            return await super().read_response(*arguments, **options)
+        except Exception as error:
+            if str(error).startswith("DENIED"):  # protected mode; the library's setup ignores a ResponseError
+                raise PermissionError(str(error)) from error
+            raise
+
+
+class SyncConnection(_LibrarySyncConnection):
+    """Mixin that makes a synchronous connection record its handshake."""
+
+    arl_handshake: Handshake
+
+    def _connect(self) -> socket.socket:
+        uses_tls = hasattr(self, "cert_reqs")
+        if _can_choose_address(self) and (not uses_tls or hasattr(super(), "_wrap_socket_with_ssl")):
+            self.arl_handshake.host_name = self.host
+            return self.arl_handshake.addresses.connect_sync(self, super()._connect)
+        return super()._connect()
+
+    def _wrap_socket_with_ssl(self, plain: socket.socket) -> socket.socket:
+        self.host = self.arl_handshake.host_name or self.host
+        return super()._wrap_socket_with_ssl(plain)
+
+    def send_command(self, *command: object, **options: object) -> None:
+        self.arl_handshake.record_command(command)
+        super().send_command(*command, **options)
+
+
+Connection = AsyncConnection | SyncConnection
+
+# By id() of the base class. Weak, because kombu defines a class per channel, which refers to the channel.
+_subclasses: weakref.WeakValueDictionary[int, type[Connection]] = weakref.WeakValueDictionary()
+
+
+def connection_subclass(base: type) -> type[Connection]:
+    """Return the cached subclass of a client's connection class that lock connections use."""
+    subclass = _subclasses.get(id(base))
+    if subclass is None:
+        mixin = (
+            AsyncConnection if inspect.iscoroutinefunction(getattr(base, "connect", None)) else SyncConnection
+        )
+        names = {"__module__": base.__module__, "__qualname__": base.__qualname__}  # for error messages
+        created = types.new_class(base.__name__, (mixin, base), exec_body=lambda body: body.update(names))
+        subclass = _subclasses.setdefault(id(base), created)
+    return subclass
+
+
+def connection_arguments(pool: Pool) -> dict[str, object]:
+    """Return a copy of the pool's connection arguments, without the features that lock connections cannot use."""
+    arguments = {name: _DISABLED_FEATURES.get(name, value) for name, value in pool.connection_kwargs.items()}
+    if isinstance(errors := arguments.get("retry_on_error"), list):
+        arguments["retry_on_error"] = list(errors)  # each connection appends to it
+    return arguments
+
+
+def new_connection(
+    cls: type[Connection], arguments: Mapping[str, object], addresses: AddressChooser
+) -> Connection:
+    """Create an unopened connection that uses RESP2 if its class allows."""
+    try:
+        connection = cls(**{**arguments, "protocol": 2})
+    except TypeError:  # aioredis and some subclasses have no such argument; any other mistake is raised again
+        connection = cls(**arguments)
+    connection.arl_handshake = Handshake(addresses)
+    return connection
+
+
+def check_internals(connection: Connection) -> None:
+    """Raise AttributeError if this version of the library lacks a private name that has no fallback."""
+    sockets = ["_sock"] if isinstance(connection, SyncConnection) else ["_reader", "_writer"]
+    for name in "_connect", "_parser", *sockets:
+        getattr(connection, name)
+    if not hasattr(_client_class(connection), "_connect"):
+        raise AttributeError(f"{type(connection).__name__} has no method '_connect'")
+
+
+def disable_retries(connection: Connection) -> None:
+    """Make a connection fail at its first error. The session has its own backoff."""
+    if getattr(connection, "retry", None) is not None:
+        connection.retry = copy.copy(connection.retry)  # a custom connection class may share its policy
+        connection.retry._retries = 0
+
+
+def error_parser(connection: Connection) -> Callable[[str], Exception]:
+    """Return the library's function that converts the text of an error reply to an exception."""
+    return connection._parser.parse_error
+
+
+def parser_has_data(connection: Connection) -> bool:
+    """Tell whether the library's parser has read more than the replies of the handshake."""
+    has_data = getattr(getattr(connection._parser, "_reader", None), "has_data", None)
+    if has_data is not None:  # hiredis and libvalkey
+        return bool(has_data())
+    return bool(
+        getattr(getattr(connection._parser, "_buffer", None), "length", 0)
+    )  # aioredis without hiredis
+
+
+def streams_of(connection: Connection) -> Streams | None:
+    """Return the asyncio streams of an open connection; None if it is closed or uses something else."""
+    if isinstance(connection, SyncConnection):
+        return None
+    reader, writer = connection._reader, connection._writer
+    if isinstance(reader, asyncio.StreamReader) and writer is not None:
+        if hasattr(getattr(writer, "transport", None), "set_protocol"):
+            return reader, writer
+    return None
+
+
+def detach_streams(connection: Connection) -> None:
+    """Make a connection forget its streams, so that its finalizer neither closes them nor warns."""
+    if isinstance(connection, AsyncConnection):
+        connection._reader = connection._writer = None
+
+
+def detach_socket(connection: SyncConnection) -> socket.socket | None:
+    """Take the socket from a connection. The caller must close it."""
+    sock, connection._sock = connection._sock, None
+    return sock
+
+
+def read_rejection(connection: SyncConnection, timeout: float) -> Exception | None:
+    """Open another socket, send nothing, and return the error that the server sends within `timeout` seconds."""
+    with contextlib.suppress(OSError), connection._connect() as sock:
+        sock.settimeout(timeout)
+        if (reply := sock.recv(MAX_ERROR_BYTES)).startswith(b"-"):
+            return error_parser(connection)(text_of(reply[1:]).strip())
+    return None
+
+
+def _client_class(connection: Connection) -> type:
+    return type(connection).__bases__[-1]
+
+
+def _can_choose_address(connection: Connection) -> bool:
+    """Tell whether the host is a name that the library resolves; a subclass may give it another meaning."""
+    base = _client_class(connection)
+    for name in "_connect", "_connection_arguments":
+        method = getattr(base, name, None)
+        if method is not None and getattr(method, "__module__", "").partition(".")[0] not in LIBRARIES:
+            return False
+    is_unix_socket = hasattr(connection, "path")
+    return not is_unix_socket and is_host_name(getattr(connection, "host", ""))

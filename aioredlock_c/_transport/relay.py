@@ -1,4 +1,4 @@
-"""The way of clients whose connections are no sockets of asyncio's: the client sends each command itself."""
+"""The route for clients whose socket cannot be taken over: the client sends each command itself."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ from .resp import PROBE, Command, Link, split
 
 
 class Relay:
-    """A client for locks, made of any coroutine function that sends commands to Redis or Valkey.
+    """Adapt any coroutine function that sends commands to Redis or Valkey, for use as the client of a lock.
 
-        relay = Relay(client.execute_command)  # make one for each client, and keep it
+        relay = Relay(client.execute_command)  # create one per client, and keep it
         async with Lock(relay, "nightly"):
             ...
 
-    execute: called as `await execute("SET", b"nightly", ...)`: the command's name as str, the rest as
-        bytes. It returns the reply as redis-py does. What it raises reaches whoever waits for the lock,
-        unchanged. But a ConnectionError or TimeoutError, of any library, means that the server cannot be
-        reached. A call is given up after 5 seconds.
-    retries: whether execute may send a command again when the reply was lost, as redis-py does with a retry
-        policy. Then each try for a busy lock costs one more command, and release() does not tell a loss.
+    Commands for one key are sent in order. Waiters poll, and leases are not renewed while the event loop is blocked.
 
-    Commands for one key are sent one after the other. A busy lock is polled for. No lease is renewed while
-    the event loop is blocked.
+    Args:
+        execute: called as `await execute("SET", b"nightly", ...)`, with the command's name as str and its arguments
+            as bytes or str. It must return the reply as redis-py does, within 5 seconds. A ConnectionError or
+            TimeoutError of any library counts as an outage; other exceptions reach the lock's caller unchanged.
+        retries: whether `execute` may resend a command whose reply was lost, as redis-py does with a retry policy.
+            If true, each attempt on a busy lock costs one more command, and release() cannot report a lost lock.
 
-    Raises TypeError where execute cannot be called.
+    Raises:
+        TypeError: `execute` is not callable.
     """
 
     __module__ = "aioredlock_c"
 
-    def __init__(self, execute: Callable[..., Awaitable[Any]], retries: bool = False) -> None:
+    def __init__(self, execute: Callable[..., Awaitable[object]], retries: bool = False) -> None:
         if not callable(execute):
             raise TypeError(
                 f"execute must be a coroutine function, like client.execute_command, not {type(execute).__name__}"
@@ -47,25 +47,25 @@ class Relay:
 
     @property
     def connection_pool(self) -> object:
-        """As other clients have it: locks with the same one share a session."""
+        """The object that identifies this relay's sessions, as a pool does for other clients."""
         return self._pool
 
 
 class _Pool:
-    connection_class = None  # looked for, too
+    connection_class = None  # read from every pool
 
 
 class RelayRoute(Route):
-    """See the module. Holds the client's function alone."""
+    """Sends a session's commands through a coroutine function."""
 
     has_standby = False
 
-    def __init__(self, execute: Callable[..., Awaitable[Any]], repeats: bool = False) -> None:
+    def __init__(self, execute: Callable[..., Awaitable[object]], repeats: bool = False) -> None:
         self._execute = execute
         self.repeats = repeats
 
     async def dial(self, session: Session) -> Link:
-        """A transport whose other end is the client. Raises the client's error where the server is away."""
+        """Probe the server, and return a link that writes to the client. Raises the client's error in an outage."""
         try:
             await asyncio.wait_for(self._execute(*PROBE), self.reply_timeout)
         except asyncio.TimeoutError as error:
@@ -78,33 +78,33 @@ class RelayRoute(Route):
 
 
 class _Transport(asyncio.Transport):
-    """Takes the session's commands as bytes, and hands back each reply when it is there."""
+    """Runs each command that the session writes as a task, and delivers the replies as they arrive."""
 
-    def __init__(self, execute: Callable[..., Awaitable[Any]], session: Any) -> None:
+    def __init__(self, execute: Callable[..., Awaitable[object]], session: Session) -> None:
         super().__init__()
         self._execute, self._session, self._loop = execute, session, session.loop
         self._protocol: asyncio.BaseProtocol = session
-        # An asyncio.Lock for each key with commands under way.
-        self._lines: Any = weakref.WeakValueDictionary()
+        # Keeps the commands for each key in order.
+        self._key_locks: weakref.WeakValueDictionary[bytes, asyncio.Lock] = weakref.WeakValueDictionary()
         self._tasks: set[asyncio.Task[None]] = set()
         self._unanswered: list[Command] = []  # in the order in which they were written
         self._closing = False
 
-    def write(self, data: Any) -> None:
-        for command in split(data):
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        for command in split(bytes(data)):
             self._unanswered.append(command)
-            line = self._lines.setdefault(command.name, asyncio.Lock())
-            task = start_task(self._loop, self._send(command, line))
+            key_lock = self._key_locks.setdefault(command.key, asyncio.Lock())
+            task = start_task(self._loop, self._send(command, key_lock))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    async def _send(self, command: Command, line: asyncio.Lock) -> None:
-        """Has the client send a command, after those that were written before for the same key."""
+    async def _send(self, command: Command, key_lock: asyncio.Lock) -> None:
+        """Send a command after the earlier commands for its key."""
         error = None
         try:
-            async with line:
-                reply = _encode(command[0], await self._execute(*command))
-        except asyncio.CancelledError:  # by somebody else, or at the end
+            async with key_lock:
+                reply = _encode(command.verb, await self._execute(*command))
+        except asyncio.CancelledError:  # by the application, or by close()
             self.abort()
             raise
         except Exception as raised:
@@ -112,9 +112,9 @@ class _Transport(asyncio.Transport):
                 self.abort()
             reply, error = _encode_error(raised), raised
         if not self._closing:
-            n = self._unanswered.index(command)
-            del self._unanswered[n]
-            self._session._reply(n, reply, error)
+            index = self._unanswered.index(command)
+            del self._unanswered[index]
+            self._session._reply(index, reply, error)
 
     def is_closing(self) -> bool:
         return self._closing
@@ -145,9 +145,9 @@ def _encode(name: str, reply: Any) -> bytes:
 
 
 def _encode_error(error: Exception) -> bytes:
-    """An exception as the error reply that the client has made it of, as far as that is known."""
+    """Reconstruct the server's error reply from the client's exception, as far as possible."""
     text = f"{getattr(error, 'status_code', None) or ''} {error}".strip()
     code, colon, rest = text.partition(": ")
-    if colon and code.isupper():  # as valkey-glide has it
+    if colon and code.isupper():  # valkey-glide's format
         text = f"{code} {rest}"
     return b"-" + " ".join(text.split()).encode(errors="replace")[:1000] + b"\r\n"

@@ -1,72 +1,81 @@
-"""A connection that stands, and what goes over it: questions of ours, and what a session writes, read again as commands
-that a client can send."""
+"""The RESP that Python handles: commands outside a session, and a session's commands that a client must resend."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple, TypeAlias
 
 from .._core import _scripts
 
 Address = tuple[str, int]
-MOST = 65536  # bytes of a string in an answer, or parts of one
+MAX_REPLY_LENGTH = 65536  # bytes of a string, or elements of an array
 
-# For an empty key: can a script do what renews and releases locks? Redis 6 may refuse to write after PTTL.
-CAN_RENEW = "redis.call('DEL', KEYS[1])\nredis.call('PEXPIRE', KEYS[1], redis.call('PTTL', KEYS[1]))\n"
+# Tests on an unused key whether scripts can release and renew locks. Redis 6 may refuse a write after PTTL.
+CAN_RENEW = """\
+local unused_key = KEYS[1]
+redis.call('DEL', unused_key)
+redis.call('PEXPIRE', unused_key, redis.call('PTTL', unused_key))
+"""
 PROBE = ("EVAL", CAN_RENEW.encode(), b"1", b"redisson::arl-queue:0", b"")
 _RELEASE = _scripts()["RELEASE"][0].encode()
-_TEXTS = {digest.encode(): text.encode() for text, digest in _scripts().values()}
+_SCRIPTS_BY_SHA = {digest.encode(): text.encode() for text, digest in _scripts().values()}
 
 
 class Link(NamedTuple):
-    """A connection that stands: logged in, in RESP2, with nothing unread.
+    """An established connection: authenticated, in RESP2, with no unread data.
 
-    write: what sessions write with.
-    reader, writer: streams of asyncio; None: a relay has none. The writer would close the transport if it were
-        collected.
-    address: of the server.
-    channel: the number of the channel that it listens to, for the queue; 0: none.
+    Attributes:
+        write: the function with which a session sends commands.
+        reader, writer: asyncio's streams, or None for a relay. A collected writer would close the transport.
+        address: the server's address.
+        channel: the number of the channel on which it receives grants, or 0 if it is not subscribed.
     """
 
     transport: asyncio.Transport
     write: Callable[[bytes], object]
-    reader: Any = None
-    writer: Any = None
+    reader: asyncio.StreamReader | None = None
+    writer: asyncio.StreamWriter | None = None
     address: Address | None = None
     channel: int = 0
 
 
 class Refusal(str):
-    """The text of an error that a server has answered."""
+    """The text of an error reply."""
 
 
-async def ask(link: Link, commands: Iterable[Iterable[Any]], silence: float) -> list[Any]:
-    """One answer for each command; they are sent at once.
+Reply: TypeAlias = "bytes | int | Refusal | list[Reply] | None"
 
-    silence: seconds that each answer may take. Where none comes there is an exception in its place that says why.
+
+async def ask(link: Link, commands: Iterable[Iterable[object]], timeout: float) -> list[Reply | Exception]:
+    """Pipeline commands on a socket that no session has taken over. Each reply may take `timeout` seconds.
+
+    Returns:
+        For each command, its reply or the exception that explains why there is none.
     """
-    sent = [packed(*command) for command in commands]
-    answers: list[Any] = []
+    assert link.reader is not None and link.writer is not None
+    requests = [packed(*command) for command in commands]
+    replies: list[Reply | Exception] = []
     try:
-        link.writer.write(b"".join(sent))
-        while len(answers) < len(sent):
-            answers.append(await asyncio.wait_for(_answer(link.reader), silence))
+        link.writer.write(b"".join(requests))
+        while len(replies) < len(requests):
+            replies.append(await asyncio.wait_for(_read_reply(link.reader), timeout))
     except (asyncio.TimeoutError, EOFError, OSError, RuntimeError, ValueError) as error:
-        answers += [error] * (len(sent) - len(answers))
-    return answers
+        replies += [error] * (len(requests) - len(replies))
+    return replies
 
 
-def packed(*words: Any) -> bytes:
-    """A command as servers read it."""
+def packed(*command: object) -> bytes:
+    """Serialize a command."""
     parts = [
-        word if isinstance(word, bytes) else str(word).encode("utf-8", "surrogateescape") for word in words
+        part if isinstance(part, bytes) else str(part).encode("utf-8", "surrogateescape") for part in command
     ]
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts)
 
 
-async def _answer(reader: asyncio.StreamReader) -> Any:
-    """One, in RESP2 or 3. Raises EOFError, OSError, RecursionError or ValueError where none comes."""
+async def _read_reply(reader: asyncio.StreamReader) -> Reply:
+    """Read one reply in RESP2 or RESP3. Raises EOFError, OSError, RecursionError or ValueError."""
     line = await reader.readline()
     if not line.endswith(b"\r\n"):
         raise EOFError("Connection closed by server.")
@@ -78,46 +87,54 @@ async def _answer(reader: asyncio.StreamReader) -> Any:
     length = int(rest)
     if kind == b":":
         return length
-    if kind not in b"$=*%~>" or length > MOST:
+    if kind not in b"$=*%~>" or length > MAX_REPLY_LENGTH:
         raise ValueError(f"unexpected reply: {line!r:.100}")
     if length < 0:
         return None
     if kind in b"$=":
         return (await reader.readexactly(length + 2))[:-2]
-    return [await _answer(reader) for _ in range(length * (2 if kind == b"%" else 1))]
+    return [await _read_reply(reader) for _ in range(length * (2 if kind == b"%" else 1))]
 
 
-class Command(list[Any]):
-    """Its words, the first as str: SET name value .., or EVAL script number name .. . Scripts go as texts: each may be
-    run by another server."""
+@dataclass(frozen=True)
+class Command:
+    """A session's `SET key value ...` or `EVAL script numkeys key ...`. Iterating yields the whole command."""
+
+    verb: str
+    arguments: Sequence[bytes]
+
+    def __iter__(self) -> Iterator[str | bytes]:
+        yield self.verb
+        yield from self.arguments
 
     @property
-    def name(self) -> bytes:
+    def key(self) -> bytes:
         """The lock's key."""
-        word: bytes = self[1] if self[0] == "SET" else self[3]
-        return word
+        return self.arguments[0 if self.verb == "SET" else 2]
 
     @property
     def released(self) -> bytes | None:
-        """The value that the key loses by this command, if it is a release."""
-        if self[5:6] == [b"LEAVE"]:
-            return bytes(self[6])
-        return bytes(self[4]) if self[0] == "EVAL" and self[1] == _RELEASE else None
+        """The token that the command releases, or None if it is no release."""
+        match self.arguments:
+            case [_script, _numkeys, _key, _queue, b"LEAVE", token, *_]:
+                return token
+            case [script, _numkeys, _key, token, *_] if self.verb == "EVAL" and script == _RELEASE:
+                return token
+        return None
 
 
 def split(data: bytes) -> Iterator[Command]:
-    """The commands in what the session writes."""
-    at = 0
-    while at < len(data):
-        end = data.index(b"\r\n", at)
-        words = Command()
-        for _ in range(int(data[at + 1 : end])):
+    """Parse a session's output. EVALSHA becomes EVAL, because the command may go to a server without the script."""
+    position = 0
+    while position < len(data):
+        end = data.index(b"\r\n", position)
+        parts = []
+        for _ in range(int(data[position + 1 : end])):
             start = data.index(b"\r\n", end + 2) + 2
             length = int(data[end + 3 : start - 2])
-            words.append(data[start : start + length])
+            parts.append(data[start : start + length])
             end = start + length
-        at = end + 2
-        if words[0] == b"EVALSHA":
-            words[:2] = b"EVAL", _TEXTS[words[1]]
-        words[0] = words[0].decode()
-        yield words
+        position = end + 2
+        if parts[0] == b"EVALSHA":
+            parts[:2] = b"EVAL", _SCRIPTS_BY_SHA[parts[1]]
+        yield Command(parts[0].decode(), parts[1:])

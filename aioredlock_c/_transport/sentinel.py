@@ -1,105 +1,169 @@
-"""The way to a master that sentinels name; to hear of a new one at once.
+"""The route to the primary that sentinels report.
 
-A failover can leave two masters for ten seconds. A session that stayed with the old one would believe in leases
-that the new one gives to somebody else. So it moves as soon as a sentinel announces the new one.
+A failover can leave two primaries for ten seconds. A session that stayed with the old one would keep leases that the
+new one grants to other clients, so it moves as soon as a sentinel announces the new primary.
 
-The announcement comes a second after the promotion. Locks that the old master released in that second are still
-taken on the new one. The session releases them there again.
+The announcement comes a second after the promotion. Locks released on the old primary in that second are still held on
+the new one, so the session repeats its recent releases there.
 """
 
 from __future__ import annotations
 
 import asyncio
-import time
 import weakref
-from asyncio import sleep  # tests of programs replace asyncio.sleep
+from asyncio import sleep  # the application's tests may replace asyncio.sleep
 from collections import deque
-from typing import Any
+from dataclasses import dataclass
 
 from .._compat.asyncio import jitter
 from .._core import Session
 from .._log import log, printable
-from .direct import FAILOVER, DirectRoute
-from .resp import Address, Link, ask, packed, split
+from .direct import MIN_FAILOVER_BUDGET, DirectRoute
+from .redis_py import Connection, SentinelPool, SyncConnection, forced_primary_host
+from .resp import Address, Link, Reply, ask, packed, split
 
-# As soon as there is another master, the sentinel that leads the failover publishes the first, the others the
-# second. The leader publishes the second only when all replicas have followed: a second later, or more.
+# Right after a promotion, the sentinel that leads the failover publishes on the first channel and the others on the
+# second. The leader uses the second only when all replicas have followed, a second or more later.
 CHANNELS = (b"+promoted-slave", b"+switch-master")
-SPREAD = 3.0  # seconds until all sentinels know of a switch: they inform each other every two
-LIMIT = 1.0  # seconds for the answer of a sentinel
-BEAT = 1.0  # seconds between two PINGs; a sentinel that has not answered the last one is given up
-PAUSE = 0.1  # seconds at most before the next sentinel is tried; BEAT once all have been
-HEARD = 2.0  # seconds after a promotion in which it is heard of: sentinels ask servers every second
+PROPAGATION_TIME = 3.0  # seconds until all sentinels know of a failover; they gossip every two
+SENTINEL_REPLY_TIMEOUT = 1.0  # seconds
+PING_INTERVAL = 1.0  # seconds; a sentinel that has not replied by the next PING is abandoned
+NEXT_SENTINEL_DELAY = 0.1  # seconds at most; PING_INTERVAL once all sentinels have failed
+RELEASE_REPLAY_WINDOW = 2.0  # seconds from a promotion to its announcement; sentinels poll every second
 
 
-class MasterRoute(DirectRoute):
-    """See the module. Connections of ours get this object instead of the pool, and ask it for the address.
+class _Failover:
+    """An announced change of the primary, which other sentinels may not know yet."""
 
-    The connections that the user's Sentinel object keeps belong to one event loop. Each question has a new one,
-    so that the standby thread can ask too.
-    """
+    def __init__(self, old: Address | None, new: Address) -> None:
+        self.old, self.new = old, new
+        self._clock = asyncio.get_running_loop().time  # the session's loop may have another clock
+        self._propagated_at = self._clock() + PROPAGATION_TIME
 
+    def is_recent(self) -> bool:
+        return self._clock() < self._propagated_at
+
+
+@dataclass(frozen=True)
+class _KnownPrimary:
+    """Replaces the pool of a synchronous Sentinel connection, which cannot await the address."""
+
+    address: Address
     is_master = True
     check_connection = False
 
-    def __init__(self, pool: Any, errors: Any) -> None:
-        super().__init__(pool, errors)
-        self.patience = max(self.patience, FAILOVER)
-        self.service_name: str = pool.service_name
-        self._host: str | None = getattr(pool.sentinel_manager, "_force_master_ip", None)
-        self._others: int = getattr(pool.sentinel_manager, "min_other_sentinels", 0)
-        # The first is asked first.
-        self.sentinels = [
-            DirectRoute(each.connection_pool, errors) for each in pool.sentinel_manager.sentinels
-        ]
-        for sentinel in self.sentinels:
-            sentinel.reply_timeout = LIMIT
-        self._session: Any = None  # a weak reference
-        self._switch: tuple[Address | None, Address] | None = None  # the last one: from, to ...
-        self._known_at = 0.0  # ... and when all sentinels know of it
-        self._written: deque[tuple[float, bytes]] = deque()  # when, and what, to the session's master
-        self._failures = 0  # sentinels in a row that announce nothing
+    def get_master_address(self) -> Address:
+        return self.address
 
-    def make_connection(self, **replaced: Any) -> Any:
-        return super().make_connection(connection_pool=self, **replaced)
+
+class SentinelRoute(DirectRoute):
+    """Connects to the current primary and watches for failovers.
+
+    The connections of the application's Sentinel object belong to one event loop. This route opens a new connection for
+    each lookup, so the watchdog thread can use it too.
+    """
+
+    # Our asyncio connections get this route as their pool. They read these and call `get_master_address`.
+    is_master = True
+    check_connection = False
+
+    def __init__(self, pool: SentinelPool) -> None:
+        super().__init__(pool)
+        manager = pool.sentinel_manager
+        self.patience = max(self.patience, MIN_FAILOVER_BUDGET)
+        self.service_name = pool.service_name
+        self._forced_host = forced_primary_host(manager)
+        self._min_other_sentinels: int = getattr(manager, "min_other_sentinels", 0)
+        # In order of preference. Two threads use the list, so it is replaced, never modified.
+        self.sentinels = [DirectRoute(each.connection_pool) for each in manager.sentinels]
+        for sentinel in self.sentinels:
+            sentinel.reply_timeout = SENTINEL_REPLY_TIMEOUT
+        self._session: weakref.ref[Session] | None = None
+        self._failover: _Failover | None = None
+        self._recent_writes: deque[tuple[float, bytes]] = deque()  # with the time on the session's loop
+        self._failures = 0  # consecutive failed subscriptions
+
+    # ---- connecting ----
+
+    def make_connection(self, **overrides: object) -> Connection:
+        return super().make_connection(connection_pool=self, **overrides)
+
+    async def dial(self, session: Session) -> Link:
+        link, clock = await self.connect(), asyncio.get_running_loop().time
+        # Set now, because a failover may be announced before the session takes the link.
+        self._session, self.address = weakref.ref(session), link.address
+
+        def record_and_write(data: bytes) -> None:
+            writes, now = self._recent_writes, clock()
+            while writes and writes[0][0] < now - RELEASE_REPLAY_WINDOW:
+                writes.popleft()
+            writes.append((now, data))
+            link.write(data)
+
+        return link._replace(write=record_and_write)
+
+    async def before_handshake(self, connection: Connection) -> None:
+        if isinstance(connection, SyncConnection):
+            connection.connection_pool = _KnownPrimary(await self.get_master_address())
+
+    async def after_handshake(self, link: Link) -> None:
+        hello = await self.execute(link, "HELLO", 2)
+        if not isinstance(hello, list) or b"master" not in hello:
+            raise self.errors.ConnectionError("Sentinel named a server that is a replica")
+        if self.address not in (None, link.address):
+            await self._replay_releases(link)
+
+    async def _replay_releases(self, link: Link) -> None:
+        """Repeat the latest releases on a new primary. This is safe because a released token is never reused."""
+        commands = [command for _, data in tuple(self._recent_writes) for command in split(data)]
+        releases = {token: command for command in commands if (token := command.released)}
+        keys = {command.key for command in releases.values()}
+        holders = await ask(link, [("GET", key) for key in keys], self.reply_timeout)
+        missed = [releases[token] for token in holders if isinstance(token, bytes) and token in releases]
+        await ask(link, missed, self.reply_timeout)
+
+    # ---- finding the primary ----
 
     async def get_master_address(self) -> Address:
-        """Called by the connection class of the library. Raises its ConnectionError where no sentinel knows."""
-        if self._switch is not None and time.monotonic() < self._known_at:
-            return self._switch[1]
-        said = []
+        """Return the primary's address. Raises the library's ConnectionError if no sentinel reports one."""
+        if self._failover is not None and self._failover.is_recent():
+            return self._failover.new
+        failures = []
         for sentinel in self.sentinels:
-            self.give_up(sentinel)  # where it is slow, the dial beside this one asks another
+            self.give_up(sentinel)  # if it is slow, a concurrent attempt starts with another sentinel
             try:
-                address = await self._ask(sentinel)
+                address = await self._query_primary(sentinel)
             except Exception as error:
-                said.append(sentinel.readable(f"{type(error).__name__}: {error}"))
+                failures.append(sentinel.readable(f"{type(error).__name__}: {error}"))
             else:
                 self.sentinels = sorted(self.sentinels, key=lambda each: each is not sentinel)
                 return address
-        raise self.errors.ConnectionError(f"No master found for {self.service_name!r}: {'; '.join(said)}")
-
-    async def _ask(self, sentinel: DirectRoute) -> Address:
-        link = await sentinel.connect()
-        try:
-            # SENTINEL MASTERS, which the libraries ask, names the old one until all replicas have followed.
-            answer = await sentinel.ask(link, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", self.service_name)
-            if answer is None:
-                raise self.errors.ConnectionError("it does not know that name")
-            if self._others > 0:
-                state = await sentinel.ask(link, "SENTINEL", "MASTER", self.service_name)
-                if int(state[state.index(b"num-other-sentinels") + 1]) < self._others:
-                    raise self.errors.ConnectionError("it knows too few other sentinels")
-        finally:
-            link.transport.abort()
-        return self._host or answer[0].decode(), int(answer[1])
+        raise self.errors.ConnectionError(f"No master found for {self.service_name!r}: {'; '.join(failures)}")
 
     def give_up(self, sentinel: DirectRoute) -> None:
-        """The others are asked before this one."""
-        # A new list: this runs in two threads.
+        """Move a sentinel to the end of the order of preference."""
         self.sentinels = sorted(self.sentinels, key=lambda each: each is sentinel)
 
-    # ---- news of another master ----
+    async def _query_primary(self, sentinel: DirectRoute) -> Address:
+        link = await sentinel.connect()
+        try:
+            # The libraries use SENTINEL MASTERS, which reports the old primary until all replicas have followed.
+            match await sentinel.execute(link, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", self.service_name):
+                case [bytes(host), bytes() | int() as port]:
+                    address = self._forced_host or host.decode(), int(port)
+                case None:
+                    raise self.errors.ConnectionError("it does not know that name")
+                case _:
+                    raise self.errors.ConnectionError("its reply is not an address")
+            if self._min_other_sentinels > 0:
+                state = await sentinel.execute(link, "SENTINEL", "MASTER", self.service_name)
+                if _other_sentinels(state) < self._min_other_sentinels:
+                    raise self.errors.ConnectionError("it knows too few other sentinels")
+            return address
+        finally:
+            link.transport.abort()
+
+    # ---- watching for failovers ----
 
     async def watch(self) -> None:
         while self._live_session() is not None:
@@ -112,76 +176,50 @@ class MasterRoute(DirectRoute):
                     text = printable(sentinel.readable(f"{type(error).__name__}: {error}"))
                     log.warning("no sentinel announces a new primary: %s", text)
                 self.give_up(sentinel)
-                # Those that lost the same sentinel at once do not come to the next one at once.
-                await sleep(jitter.uniform(0, PAUSE if self._failures < len(self.sentinels) else BEAT))
+                delay = NEXT_SENTINEL_DELAY if self._failures < len(self.sentinels) else PING_INTERVAL
+                await sleep(jitter.uniform(0, delay))  # all clients lose a sentinel at the same moment
 
     def _live_session(self) -> Session | None:
-        session: Session | None = self._session()
+        session = None if self._session is None else self._session()
         return None if session is None or session._ended or session.loop.is_closed() else session
 
     async def _listen(self, sentinel: DirectRoute) -> None:
-        """Subscribes. Whenever a channel is named, in the answer to that too, there may be another master."""
+        """Subscribe, and check the primary after the confirmation and after each message."""
         link = await sentinel.connect()
+        assert link.reader is not None
         try:
             link.write(packed("SUBSCRIBE", *CHANNELS))
-            silent = False  # has nothing come since the last PING?
+            awaiting_pong = False
             while self._live_session() is not None:
                 try:
-                    line = await asyncio.wait_for(link.reader.readline(), BEAT)
+                    line = await asyncio.wait_for(link.reader.readline(), PING_INTERVAL)
                 except asyncio.TimeoutError:
-                    if silent:
+                    if awaiting_pong:
                         raise
-                    silent = True
+                    awaiting_pong = True
                     link.write(packed("PING"))
                     continue
-                silent = False
-                refused = line.startswith(b"-")  # no right to subscribe: the master is asked for every BEAT
+                awaiting_pong = False
+                refused = line.startswith(b"-")  # without permission to subscribe, `watch` ends up polling
                 if refused or line.rstrip() in CHANNELS:
-                    await self._compare(sentinel)
+                    await self._check_primary(sentinel)
                 if refused or not line:
                     raise ConnectionError(line.decode(errors="replace").strip() or "connection closed")
                 self._failures = 0
         finally:
             link.transport.abort()
 
-    async def _compare(self, sentinel: DirectRoute) -> None:
-        """Asks for the master. Another one than the session has is news, unless somebody has just left it."""
-        address = await self._ask(sentinel)  # the others may not know yet
-        session, now = self._live_session(), time.monotonic()
-        known = self._switch is not None and now < self._known_at and address in self._switch
-        if session is not None and self.address != address and not known:
-            self._switch, self._known_at = (self.address, address), now + SPREAD
+    async def _check_primary(self, sentinel: DirectRoute) -> None:
+        """Move the session if the sentinel reports another primary, but never back to one that it has just left."""
+        address = await self._query_primary(sentinel)  # the other sentinels may not know yet
+        session, last = self._live_session(), self._failover
+        is_known = last is not None and last.is_recent() and address in (last.old, last.new)
+        if session is not None and self.address != address and not is_known:
+            self._failover = _Failover(self.address, address)
             session.loop.call_soon_threadsafe(session.move)
 
-    async def dial(self, session: Session) -> Link:
-        """Remembers for a while what the session writes: see `_release_again`."""
-        link = await self.connect()
-        # Before the server has answered a lock, too, another one may be announced.
-        self._session, self.address = weakref.ref(session), link.address
 
-        def write_and_note(data: bytes) -> None:
-            written, now = self._written, time.monotonic()
-            while written and written[0][0] < now - HEARD:
-                written.popleft()
-            written.append((now, data))
-            link.write(data)
-
-        return link._replace(write=write_and_note)
-
-    async def greet(self, link: Link) -> None:
-        """Sentinel may name a server that is no master, or not yet, or no more."""
-        if b"master" not in await self.ask(link, "HELLO", 2):
-            raise self.errors.ConnectionError("Sentinel named a server that is a replica")
-        if self.address not in (None, link.address):
-            await self._release_again(link)
-
-    async def _release_again(self, link: Link) -> None:
-        """Releases on a new master what was released on the former one in its last seconds.
-
-        This harms nobody: no token is used again after its release.
-        """
-        commands = [command for _, data in tuple(self._written) for command in split(data)]
-        left = {value: command for command in commands if (value := command.released)}
-        names = {command.name for command in left.values()}
-        holders = await ask(link, [("GET", name) for name in names], self.reply_timeout)
-        await ask(link, [left[holder] for holder in holders if holder in left], self.reply_timeout)
+def _other_sentinels(state: Reply) -> int:
+    """Read the number of a sentinel's peers from its reply to SENTINEL MASTER."""
+    count = state[state.index(b"num-other-sentinels") + 1] if isinstance(state, list) else None
+    return int(count) if isinstance(count, bytes | int) else 0

@@ -22,7 +22,7 @@ from support.waiting import aeventually, eventually, iterations
 from transport.test_secrets import Streaming, two_users, users
 
 import aioredlock_c
-from aioredlock_c import Lock, Redisson, Semaphore
+from aioredlock_c import Lock, Redisson, Semaphore, _core
 from aioredlock_c._session import probe, session
 from aioredlock_c._transport import detect
 from aioredlock_c._transport.cluster import nodes_of
@@ -443,11 +443,19 @@ def test_the_slot_of_a_connections_channel_moves(run: Run, cluster: Cluster) -> 
         async with Lock(client, "told"):
             waiting = asyncio.create_task(_enter(Lock(other, "told")))
             await aeventually(lambda: aioredlock_c.stats(other)["queued_now"] == 1)
-            slot = client.keyslot(f"arl:{nodes_of(other)[0].channel:016x}")
+            waiter = _core._session_of(detect.pool_for(other, "told", None))
+            first = waiter._link.channel
+            slot = client.keyslot(f"arl:{first:016x}")
             await asyncio.to_thread(cluster.move, slot, another(cluster, cluster.owner(slot)))
-            await aeventually(lambda: aioredlock_c.stats(other)["reconnects"] == 1)
-            await aeventually(lambda: aioredlock_c.stats(other)["queued_now"] == 1)
-        await asyncio.wait_for(waiting, 1)
+
+            def has_queued_again() -> bool:
+                """The counter `queued_now` does not tell the old entry from the new one."""
+                link, server = waiter._link, cluster.owner(client.keyslot("told"))
+                entries = "".join(server.admin().lrange("{told}:arl-queue", 0, -1))
+                return link is not None and link.channel != first and f"{link.channel:016x}" in entries
+
+            await aeventually(has_queued_again)
+        await waiting
         assert aioredlock_c.stats(other)["granted"] == 1
         for each in (client, other):
             await aioredlock_c.aclose(each)

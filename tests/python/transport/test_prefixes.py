@@ -1,0 +1,281 @@
+"""A lock uses the key that its client would write."""
+
+import asyncio
+import contextvars
+import functools
+import math
+import types
+
+import pytest
+import redis
+import redis.asyncio
+from support.client_kinds import Kind, close, kinds, resolved
+from support.clusters import running_cluster
+from support.servers import running_server
+from support.waiting import aeventually
+
+import aioredlock_c
+from aioredlock_c import Lock, Redisson, Relay, Semaphore, sync, testing
+from aioredlock_c._transport import detect, prefixes
+from aioredlock_c._transport.prefixes import may_rewrite_keys, resolve_key, resolve_key_sync
+from aioredlock_c._transport.queries import fencing_token, key_exists, key_value, send
+from aioredlock_c._transport.resp import packed
+
+UUID = "01234567-89ab-cdef-0123-456789abcdef"
+ASYNC = Kind("redis.asyncio", "tcp")
+both_forms = pytest.mark.parametrize("kind", [ASYNC, Kind("redis", "tcp")], ids=str)
+
+
+def prefixing(base, prefix=lambda: "shop:", every_key=False):
+    """Derive a client that rewrites only what redis-py's lock sends, or every key."""
+
+    class Prefixing(base):
+        def execute_command(self, *command, **options):
+            command, verb = list(command), command[0]
+            places = {"SET": [1], "EVALSHA": [3]}.get(verb, [])
+            if every_key and verb in ("EVAL", "EVALSHA"):
+                places = range(3, 3 + int(command[2]))
+            elif every_key and verb in ("GET", "PTTL"):
+                places = [1]
+            for i in places:
+                command[i] = (prefix().encode() if isinstance(command[i], bytes) else prefix()) + command[i]
+            return super().execute_command(*command, **options)
+
+    return Prefixing
+
+
+def connect(client_class, server, **options):
+    return client_class(host=server.host, port=server.port, **options)
+
+
+async def resolve(kind, client, name, timeout=0):
+    return await resolved((resolve_key_sync if kind.is_sync else resolve_key)(client, name, timeout))
+
+
+@pytest.fixture(scope="module")
+def cluster(any_server):
+    with running_cluster(any_server.kind) as running:
+        yield running
+
+
+# ---- detection ----
+
+
+@pytest.mark.parametrize("kind", kinds("tcp", "cluster"), ids=str)
+def test_only_overrides_are_suspected(kind):
+    assert not may_rewrite_keys(type("Plain", (kind.client_class,), {}))
+    assert may_rewrite_keys(prefixing(kind.client_class))
+
+
+def test_patches_are_suspected_and_relays_are_not():
+    client = redis.Redis()
+    assert not may_rewrite_keys(client)
+    client.execute_command = functools.wraps(client.execute_command)(lambda *command: None)
+    assert may_rewrite_keys(client)
+    assert not may_rewrite_keys(Relay(client.execute_command))
+
+
+@pytest.mark.parametrize("package", ["sentry_sdk", "opentelemetry", "ddtrace", "application"])
+def test_tracers_are_looked_through(package):
+    module = {"__name__": f"{package}.redis"}
+    exec("def wrap(old_execute_command): return lambda *command: old_execute_command(*command)", module)
+
+    def traced(base):
+        wrapper = module["wrap"](base.execute_command)
+        if package != "sentry_sdk":
+            wrapper = types.SimpleNamespace(_self_wrapper=wrapper, __wrapped__=base.execute_command)
+        return type("Traced", (base,), {"execute_command": wrapper})()
+
+    assert may_rewrite_keys(traced(redis.Redis)) == (package == "application")
+    assert may_rewrite_keys(traced(prefixing(redis.Redis)))
+
+
+# ---- resolving, and queries ----
+
+
+@pytest.mark.parametrize("kind", kinds("tcp", "cluster"), ids=str)
+@pytest.mark.parametrize("every_key", [False, True])
+def test_queries_address_the_rewritten_key(run, cluster, other_server, kind, every_key, key):
+    servers = cluster.primaries if kind.topology == "cluster" else [other_server]
+
+    async def main():
+        client = connect(prefixing(kind.client_class, every_key=every_key), servers[0], decode_responses=True)
+        for name in key, f"{key}%41ä", f"{key}\udcff\0":
+            for server in servers:
+                server.admin().script_flush()
+            assert await resolve(kind, client, name) == f"shop:{name}"
+            assert await send(client, key_value(name)) is None
+            raw, value = name.encode(errors="surrogateescape"), UUID.encode() + b"\xff%41"
+            await resolved(client.set(raw, value))
+            assert await send(client, key_exists(name))
+            assert await send(client, key_value(name)) == value
+            assert await send(client, fencing_token(name, f"shop:{name}", UUID, kind.topology == "cluster"))
+            fence = b"{shop:%s}:arl-fence" if kind.topology == "cluster" else b"shop:%s:arl-fence"
+            assert await resolved(client.delete(b"shop:" + raw, fence % raw)) == 2
+        await close(client)
+
+    run(main)
+
+
+def test_a_user_without_script_load_and_with_only_prefixed_keys(server_kind):
+    with running_server(server_kind) as server:
+        server.admin().execute_command(*"ACL SETUSER shop on >s3cret ~shop:* +eval +evalsha".split())
+        with connect(prefixing(redis.Redis), server, username="shop", password="s3cret") as client:
+            assert resolve_key_sync(client, "job", 0) == "shop:job"
+
+
+def test_one_warning_and_only_for_a_changed_key(any_server, caplog):
+    prefixes._warn_of_earlier_releases.cache_clear()
+    for prefix, warnings in ("", 0), ("a:", 1), ("b:", 1):
+        with connect(prefixing(redis.Redis, prefix.__str__), any_server) as client:
+            assert resolve_key_sync(client, "job", 0) == f"{prefix}job"
+            with testing.server():
+                assert resolve_key_sync(client, "job", 0) == "job"
+        assert caplog.text.count("aioredlock_c 0.2") == warnings
+
+
+@both_forms
+def test_outages_are_retried_until_the_timeout_and_other_errors_are_not(run, any_server, kind):
+    errors = []
+
+    def prefix():
+        if errors:
+            raise errors.pop()
+        return "shop:"
+
+    async def main():
+        client = connect(prefixing(kind.client_class, prefix), any_server)
+        for timeout, error in [
+            (0, redis.ConnectionError),
+            (0.05, redis.ConnectionError),
+            (math.inf, redis.AuthenticationError),
+            (math.inf, LookupError),
+        ]:
+            errors[:] = [error] * 1000
+            with pytest.raises(error):
+                await resolve(kind, client, "job", timeout)
+        errors[:] = [redis.ConnectionError, redis.TimeoutError, redis.ResponseError("BUSY running a script")]
+        assert await resolve(kind, client, "job", math.inf) == "shop:job"
+        await close(client)
+
+    run(main)
+
+
+@pytest.mark.parametrize("kind", kinds("cluster"), ids=str)
+def test_a_redirected_command_is_not_prefixed_twice(run, cluster, kind, key):
+    async def main():
+        client = connect(prefixing(kind.client_class), cluster.primaries[0])
+        name = await resolve(kind, client, key)
+        route = detect.route_of(client, detect.pool_for(client, name, None))
+        assert await route.send(packed("SET", name, UUID, "NX", "PX", 60_000)) == 1
+        assert await resolved(client.delete(f"shop:{key}")) == 1
+        await close(client)
+
+    run(main)
+
+
+# ---- locks ----
+
+
+@both_forms
+def test_end_to_end_lock_excludes_redis_pys(run, any_server, kind, key):
+    async def main():
+        client = connect(prefixing(kind.client_class), any_server)
+        theirs, ours = client.lock(key, timeout=60), kind.lock(client, key, timeout=60)
+        assert await resolved(theirs.acquire())
+        assert not await resolved(ours.acquire(blocking=False))
+        assert await resolved(ours.locked())
+        await resolved(theirs.release())
+        assert await resolved(ours.acquire())
+        assert not await resolved(theirs.acquire(blocking=False))
+        assert ours.name == key
+        assert (
+            await resolved(ours.owned()) and await resolved(ours.fence()) and await resolved(ours.extend(5))
+        )
+        await resolved(ours.release())
+        await close(client)
+
+    run(main)
+
+
+def test_end_to_end_redisson_and_semaphore(run, any_server, key):
+    async def main():
+        client = connect(prefixing(redis.asyncio.Redis), any_server)
+        async with Redisson(client, key=key), Semaphore(client, key, 1):
+            assert set(any_server.admin().keys(f"*{key}*")) == {
+                f"shop:redisson:{key}",
+                f"shop:{key}:permit-1",
+            }
+        await close(client)
+
+    run(main)
+
+
+@pytest.mark.parametrize("convert", [str, str.encode])
+def test_end_to_end_kombu(any_server, key, convert):
+    """kombu puts its prefix before the repr of a bytes name."""
+    client_class = pytest.importorskip("kombu.transport.redis").PrefixedStrictRedis
+    with connect(client_class, any_server, global_keyprefix="shop:") as client:
+        with sync.Lock(client, convert(key)) as lock:
+            assert not client.lock(convert(key), timeout=1).acquire(blocking=False)
+            assert lock.owned() and lock.fence()
+
+
+@both_forms
+def test_end_to_end_prefix_per_client_and_per_context(run, any_server, kind, key):
+    tenant = contextvars.ContextVar("tenant")
+
+    async def main():
+        fixed = connect(prefixing(kind.client_class), any_server)
+        varying = prefixing(kind.client_class, tenant.get)(connection_pool=fixed.connection_pool)
+        first, second = kind.lock(fixed, key), kind.lock(varying, key)
+        assert await resolved(first.acquire())
+        for prefix in "a:", "b:":
+            tenant.set(prefix)
+            assert await resolved(second.acquire(blocking=False))
+            assert set(any_server.admin().keys(f"*{key}")) == {f"shop:{key}", prefix + key}
+            await resolved(second.release())
+        await resolved(first.release())
+        await close(fixed)
+
+    run(main)
+
+
+@pytest.mark.parametrize("prefix", ["", "shop:"], ids=["only traces", "prefixes"])
+def test_end_to_end_queue_and_renewal(run, any_server, key, prefix):
+    async def main():
+        first, second = (
+            connect(prefixing(redis.asyncio.Redis, lambda: prefix), any_server) for _ in range(2)
+        )
+        waiter = Lock(second, key)
+        async with Lock(first, key):
+            waiting = asyncio.create_task(waiter.acquire())
+            await aeventually(lambda: any_server.admin().llen(f"{prefix}{key}:arl-queue"))
+            await aeventually(lambda: aioredlock_c.stats(first)["renewals"], 30)
+        assert await waiting
+        await waiter.release()
+        await close(first)
+        await close(second)
+
+    run(main)
+
+
+@both_forms
+def test_end_to_end_fakeredis(run, kind, key):
+    pytest.importorskip("lupa")
+    fakeredis = pytest.importorskip("fakeredis")
+    base = fakeredis.FakeRedis if kind.is_sync else fakeredis.FakeAsyncRedis
+
+    async def main():
+        assert not may_rewrite_keys(base)
+        client = prefixing(base)()
+        assert await resolve(kind, client, "ä%\udcff") == "shop:ä%\udcff"
+        lock = kind.lock(client, key)
+        assert await resolved(lock.acquire())
+        assert await resolved(client.keys()) == [f"shop:{key}".encode()]
+        assert await resolved(lock.owned()) and await resolved(lock.fence())
+        await resolved(lock.release())
+        assert not await resolved(lock.locked())
+        await close(client)
+
+    run(main)
