@@ -17,8 +17,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from .. import _process
-from .._compat import gevent
-from .._core import _monotonic
+from .._compat import clock, gevent
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVarTuple, Unpack
@@ -69,10 +68,10 @@ class _CallbackService:
             self._start()
         except RuntimeError:  # CPython 3.12 starts no threads at exit
             self._work()
-        deadline = _monotonic() + FLUSH_TIMEOUT
-        while (self._pending or self._working.locked()) and _monotonic() < deadline:
+        deadline = clock.monotonic() + FLUSH_TIMEOUT
+        while (self._pending or self._working.locked()) and clock.monotonic() < deadline:
             _sleep(IDLE_TIMEOUT)
-        if _monotonic() >= deadline:
+        if clock.monotonic() >= deadline:
             self._pending.clear()
 
     def _has_work(self) -> bool:

@@ -7,20 +7,16 @@ import selectors
 from collections.abc import Callable
 
 from .._compat.asyncio import QuietEventLoop
-from .._core import _monotonic
+from .._compat.clock import RealTimeLoop
 from .callbacks import run_later
 
 
-class BackgroundLoop(QuietEventLoop):
+class BackgroundLoop(RealTimeLoop, QuietEventLoop):
     """An event loop that runs no log handlers and ignores fake clocks."""
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         super().__init__(selector)
         self.set_debug(False)  # debug mode logs from the loop's thread
-
-    def time(self) -> float:
-        """Return the system's clock. Leases expire in real time, even if freezegun has replaced `time.monotonic`."""
-        return _monotonic()
 
     def offload(self, callback: Callable[[], object]) -> None:
         """Run application code on the callback thread."""

@@ -106,6 +106,15 @@ class NativeThread:
             self._alive.release()
 
 
+class NativeThreadLoop(asyncio.AbstractEventLoop):
+    """A mixin for an event loop on a `NativeThread`, where greenlets would never be scheduled."""
+
+    async def getaddrinfo(
+        self, host: bytes | str | None, port: bytes | str | int | None, **hints: int
+    ) -> list[AddressInfo]:
+        return await getaddrinfo(host, port, **hints)
+
+
 async def in_thread(work: Callable[[], T], undo: Callable[[T], object], *, native: bool = False) -> T:
     """Run a blocking function on a new daemon thread and return its result.
 
@@ -114,7 +123,7 @@ async def in_thread(work: Callable[[], T], undo: Callable[[T], object], *, nativ
     Args:
         work: The function. Its exception is raised here.
         undo: Receives the result if the caller has been cancelled or the loop is closed.
-        native: Use a system thread even if threads are patched.
+        native: Use a system thread even if threads are patched. A `NativeThreadLoop` always does.
     """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
@@ -144,6 +153,7 @@ async def in_thread(work: Callable[[], T], undo: Callable[[T], object], *, nativ
         except RuntimeError:
             undo(result)
 
+    native = native or isinstance(loop, NativeThreadLoop)
     # Unlike Thread.start(), this does not block the loop until the thread runs.
     (_native_threads() if native else _thread).start_new_thread(run, ())
     try:

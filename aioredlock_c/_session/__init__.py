@@ -1,1 +1,1 @@
-"""What the locks of a client share on one event loop: `session` is the place to begin."""
+"""The state that the locks of one client share on one event loop. Start reading at `session`."""

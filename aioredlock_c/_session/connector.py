@@ -1,87 +1,103 @@
-"""The dials for one connection. Where one is slow another begins beside it, and the first that is ready wins."""
+"""Schedule connection attempts. If an attempt is slow another starts concurrently, and the first to succeed wins."""
 
 from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import Callable, Coroutine
-from typing import Any
 
+from .._compat import clock
 from .._compat.asyncio import start_task
 from .._transport.base import Route
 from .._transport.errors import names_of
 from .._transport.resp import Link
 
-SPACING = 0.05  # seconds between the beginnings of two dials, however many want the connection
-BESIDE = 0.5  # the same beside one that is under way
-REFUSED = 1.0  # the same after a login that was refused: accounts get locked
+MIN_ATTEMPT_INTERVAL = 0.05  # seconds between the starts of two attempts
+NEW_WAITER_DELAY = 0.5  # seconds after the start of a pending attempt until a new waiter gets another
+AUTH_RETRY_DELAY = 1.0  # seconds after failed authentication; faster retries can lock the account
 
 
-class Dials:
-    """See the module.
+class Connector:
+    """The attempts to establish one connection.
 
-    dial: makes one.
-    slow: gives the seconds until another one begins beside it; each further one waits twice as long.
-    began: when that one began, by time.monotonic(), whose result `first` gave last.
+    Args:
+        route: The transport to the server.
+        attempt: Makes one attempt.
+        stagger: Returns the seconds until a second, concurrent attempt starts. Each further one waits twice as long.
+
+    Attributes:
+        started_at: When the attempt started whose result `connect` gave last, by `clock.monotonic()`.
     """
 
     def __init__(
-        self, route: Route, dial: Callable[[], Coroutine[Any, Any, Link]], slow: Callable[[], float]
+        self, route: Route, attempt: Callable[[], Coroutine[object, None, Link]], stagger: Callable[[], float]
     ) -> None:
-        self._route, self._dial, self._slow = route, dial, slow
-        self._running: dict[asyncio.Task[Link], float] = {}  # when each began
-        self._last = 0.0  # when the last one did
-        self._called: asyncio.Future[None] | None = None
-        self._hurried = False  # somebody came after that
-        self.began = 0.0
+        self._route = route
+        self._attempt = attempt
+        self._stagger = stagger
+        self._pending: dict[asyncio.Task[Link], float] = {}  # with their start times
+        self._latest_start = 0.0
+        self._has_new_waiter = False  # since the latest start
+        self._changed = asyncio.Event()
+        self.started_at = 0.0
 
-    def hurry(self) -> None:
-        """Somebody new wants the connection: a pause ends, also one that follows the dial under way."""
-        self._hurried = True
-        if self._called is not None and not self._called.done():
-            self._called.set_result(None)
+    def skip_backoff(self) -> None:
+        """End the current or the next backoff, because a new waiter needs the connection."""
+        self._has_new_waiter = True
+        self._changed.set()
 
-    async def first(self, pause: float) -> Link:
-        """The connection that is ready first. Raises the error of a dial that has failed; the others go on.
+    async def connect(self, backoff: float) -> Link:
+        """Start attempts after `backoff` seconds, and return the first connection that is established.
 
-        pause: seconds until the next one begins.
+        Raises:
+            Exception: The error of a failed attempt. The other attempts continue for the next call.
         """
-        loop = asyncio.get_running_loop()
-        at, spacing = time.monotonic() + pause, min(SPACING, self._route.longest_pause)
+        next_start = clock.monotonic() + backoff
         while True:
-            if self._hurried and at < math.inf:  # of a silent server he hears by an attempt of his own
-                at = min(at, self._last + BESIDE * bool(self._running))
-            at = max(at, self._last + spacing, self._route.refused_at + REFUSED)
-            if time.monotonic() >= at:
-                self._last, self._hurried = time.monotonic(), False
-                self._running[start_task(loop, self._dial())] = self._last
-                at = self._last + self._slow() * 2 ** (len(self._running) - 1)
-            self._called = loop.create_future()
-            waiting: set[asyncio.Future[Any]] = {*self._running, self._called}
-            await asyncio.wait(
-                waiting,
-                timeout=max(at - time.monotonic(), 0),
-                return_when=asyncio.FIRST_COMPLETED,
-            )
-            for dial in self._running:
-                if dial.done():
-                    self.began = self._running.pop(dial)
-                    try:
-                        return dial.result()
-                    except Exception as error:
-                        if "AuthenticationError" in names_of(error):
-                            self._route.refused_at = time.monotonic()
-                        raise
+            next_start = self._adjust(next_start)
+            if clock.monotonic() >= next_start:
+                self._start_attempt()
+                next_start = self._latest_start + self._stagger() * 2 ** (len(self._pending) - 1)
+            if not any(task.done() for task in self._pending):
+                self._changed.clear()
+                await clock.wait(self._changed, max(next_start - clock.monotonic(), 0))
+            for task in self._pending:
+                if task.done():
+                    return self._result_of(task)
 
     def close(self) -> None:
-        """Drops what is under way."""
-        for dial in self._running:
-            dial.cancel()
-            dial.add_done_callback(_drop)  # before CPython 3.12 asyncio.wait_for may swallow a cancel
-        self._running.clear()
+        """Cancel the pending attempts."""
+        for task in self._pending:
+            task.cancel()
+            task.add_done_callback(
+                _discard
+            )  # before CPython 3.12, asyncio.wait_for may swallow a cancellation
+        self._pending.clear()
+
+    def _adjust(self, start: float) -> float:
+        """Bring a planned start forward for a new waiter, and apply the rate limits."""
+        # Only an attempt that starts after a waiter arrives can tell that waiter that the server is unresponsive.
+        if self._has_new_waiter and start < math.inf:
+            start = min(start, self._latest_start + (NEW_WAITER_DELAY if self._pending else 0))
+        interval = min(MIN_ATTEMPT_INTERVAL, self._route.longest_pause)
+        return max(start, self._latest_start + interval, self._route.refused_at + AUTH_RETRY_DELAY)
+
+    def _start_attempt(self) -> None:
+        self._latest_start, self._has_new_waiter = clock.monotonic(), False
+        task = start_task(asyncio.get_running_loop(), self._attempt())
+        task.add_done_callback(lambda _: self._changed.set())
+        self._pending[task] = self._latest_start
+
+    def _result_of(self, task: asyncio.Task[Link]) -> Link:
+        self.started_at = self._pending.pop(task)
+        try:
+            return task.result()
+        except Exception as error:
+            if "AuthenticationError" in names_of(error):
+                self._route.refused_at = clock.monotonic()
+            raise
 
 
-def _drop(dial: asyncio.Task[Link]) -> None:
-    if not dial.cancelled() and dial.exception() is None:
-        dial.result().transport.abort()
+def _discard(attempt: asyncio.Task[Link]) -> None:
+    if not attempt.cancelled() and attempt.exception() is None:
+        attempt.result().transport.abort()

@@ -1,15 +1,14 @@
-"""Outages: whose waiting ends, what they and the log are told, and how long the next pause is.
+"""Track a session's connection failures, compute the reconnect backoff, and create the errors that callers see.
 
-docs/failures.rst has the rules. An outage begins with a failure, and ends when the server has answered a lock. A
-connection proves nothing, nor does a login.
+An outage begins with a failure and ends when the server has answered a lock command. A successful connection or
+authentication does not end it. docs/failures.rst has the rules.
 """
 
 from __future__ import annotations
 
-import time
 import weakref
-from typing import Any
 
+from .._compat import clock
 from .._compat.asyncio import jitter
 from .._core import Lock, Session
 from .._log import log, printable
@@ -17,86 +16,111 @@ from .._transport.base import Route
 from .._transport.errors import forbids_scripts, is_final, retold
 from ..exceptions import LockNotAcquiredError, lock_error
 
-UNTOLD = 1.0  # seconds: a shorter outage is not logged
-SPREAD = 0.05  # seconds within which clients that were cut at once dial again; after failures pauses grow from there
+LOG_THRESHOLD = 1.0  # seconds; a shorter outage is not logged
+BASE_BACKOFF = 0.05  # seconds over which reconnects are spread; doubles with each failure
+MAX_DOUBLINGS = 9
 
-ADVICE = (
+_SCRIPT_ADVICE = (
     ". The server could grant this lock, but not renew or release it: give the user the right to EVAL, load Valkey's "
     "module lua, or set lua-replicate-commands to yes"
 )
+_CLUSTER_ADVICE = " (this server is part of a cluster: use a RedisCluster client)"
 
-_served: weakref.WeakSet[Any] = weakref.WeakSet()  # clients: a server has answered their locks once
+# A server has answered lock commands of these clients, so their errors are not configuration mistakes.
+_proven_clients: weakref.WeakSet[object] = weakref.WeakSet()
 
 
 class Outage:
-    """The weather between one session and its server. error: what was wrong last."""
+    """The failures between one session and its server. Times are those of `clock.monotonic()`.
+
+    Attributes:
+        error: The latest failure of the current outage.
+    """
 
     def __init__(self, session: Session, route: Route) -> None:
-        self._session, self._route = session, route
+        self._session = session
+        self._route = route
         self.error: Exception | None = None
-        self._failures = 0  # in this outage
-        self._since = 0.0  # the first of them; all times are those of time.monotonic()
-        self._refused_at = 0.0
-        self._told = False  # does the log have it?
-        self._unproven: float | None = None  # the connection has served nobody yet; its dial began then
+        self._failures = 0
+        self._started_at = 0.0
+        self._error_reply_at = 0.0
+        self._logged = False
+        self._unproven_since: float | None = None  # set until the connection has served a lock command
 
-    def failed(self, error: Exception, began: float) -> float:
-        """A dial that began then has failed, or its connection served nobody. Returns the pause until the next one."""
+    def attempt_failed(self, error: Exception, started_at: float) -> float:
+        """Record a failed connection attempt, and return the backoff in seconds."""
         session, route = self._session, self._route
-        self._note(error, "could not connect to the lock server", began)
-        final = is_final(error, route.client_of(session.pool()) in _served)
-        session._unreachable(final, time.monotonic() - began)
+        self._record(error, "could not connect to the lock server", started_at)
+        permanent = is_final(error, route.client_of(session.pool()) in _proven_clients)
+        session._unreachable(permanent=permanent, elapsed=clock.monotonic() - started_at)
         route.has_failed(session)
-        pause: float = min(
-            SPREAD * 2 ** min(self._failures, 9), route.longest_pause, session._dial_limit() / 4
-        )
-        return pause * jitter.uniform(0.5, 1.0)
+        exponential = BASE_BACKOFF * 2.0 ** min(self._failures, MAX_DOUBLINGS)
+        # Leave time for several attempts before a lease expires.
+        return min(exponential, route.longest_pause, session._connect_budget() / 4) * jitter.uniform(0.5, 1.0)
 
-    def refused(self) -> None:
-        """The server has answered a lock with an error that passes. Thousands of locks may hear it at once."""
-        now = time.monotonic()
-        if self._failures and now < self._refused_at + SPREAD:
+    def transient_error(self) -> None:
+        """Record a transient error reply. Thousands of locks may receive it at once, which counts as one failure."""
+        now = clock.monotonic()
+        if self._failures and now < self._error_reply_at + BASE_BACKOFF:
             return
-        self._refused_at = now
-        refusal = self._session._refusal
-        error = refusal if isinstance(refusal, Exception) else self._route.server_error(str(refusal))
-        self._note(error, "the server refuses locks", now, refusal)
+        self._error_reply_at = now
+        reply = self._session._refusal
+        error = reply if isinstance(reply, Exception) else self._route.server_error(str(reply))
+        self._record(error, "the server refuses locks", now, reply)
 
-    def _note(self, error: Exception, what: str, began: float, words: object = None) -> None:
-        """words: the server's own, if it said any: libraries cut off the first one."""
+    def _record(self, error: Exception, summary: str, started_at: float, reply: object = None) -> None:
         self.error = error
-        self._since = self._since if self._failures else began
+        if not self._failures:
+            self._started_at = started_at
         self._failures += 1
-        if not self._told and time.monotonic() - self._since >= UNTOLD and self._session._wants():
-            self._told = True
-            log.warning("%s, still trying: %s", what, printable(words or error))
+        if (
+            not self._logged
+            and clock.monotonic() - self._started_at >= LOG_THRESHOLD
+            and self._session._needs_connection()
+        ):
+            self._logged = True
+            # Prefer the raw reply: client libraries strip the error code.
+            log.warning("%s, still trying: %s", summary, printable(reply or error))
 
-    def connected(self, began: float | None) -> None:
-        """A connection stands whose dial began then. None: its end is not to count as a failure."""
-        self._unproven = began
+    def connected(self, started_at: float) -> None:
+        """Record a new connection. If it closes before serving a lock command, its attempt counts as failed."""
+        self._unproven_since = started_at
 
-    def cut(self) -> float:
-        """The connection has ended. Returns the seconds until the next dial."""
-        began, self._unproven = self._unproven, None
-        if began is None:
-            return jitter.uniform(0, SPREAD)
+    def expect_disconnect(self) -> None:
+        """Do not count the end of the current connection as a failure."""
+        self._unproven_since = None
+
+    def disconnected(self) -> float:
+        """Record the end of the connection, and return the backoff in seconds."""
+        started_at, self._unproven_since = self._unproven_since, None
+        if started_at is None:
+            return jitter.uniform(0, BASE_BACKOFF)
         text = "The server closes the connection, does not answer, or sends unexpected replies"
-        return self.failed(self._route.errors.ConnectionError(text), began)
+        return self.attempt_failed(self._route.errors.ConnectionError(text), started_at)
 
-    def ends(self) -> None:
-        """The server has answered a lock."""
-        if self._told:
-            log.warning("the lock server is back after %.1f s", time.monotonic() - self._since)
-        self._unproven, self._failures, self._told = None, 0, False
+    def recovered(self) -> None:
+        """End the outage: the server has answered a lock command."""
+        if self._logged:
+            log.warning("the lock server is back after %.1f s", clock.monotonic() - self._started_at)
+        self._unproven_since = None
+        self._failures = 0
+        self._logged = False
         self.error = None  # a later outage must not raise this one's error
         client = self._route.client_of(self._session.pool())
         if client is not None:
-            _served.add(client)
+            _proven_clients.add(client)
 
     def error_of(self, lock: Lock, cause: str, refusal: str | Exception | None) -> Exception:
-        """What a call on a lock raises that has ended so, of the client's own library.
+        """Return the exception for a failed lock operation, from the client's own library.
 
-        refusal: of the server, or of a relay's client.
+        Args:
+            lock: The lock, whose key the message names.
+            cause: Why the engine ended the operation.
+            refusal: The server's error reply, or the exception of a relay's client.
+
+        Returns:
+            A new exception with a complete message, except that a relay's exception is returned as it is. That object
+            belongs to the application and may reach several waiters: do not modify it.
         """
         errors = self._route.errors
         if isinstance(refusal, Exception):
@@ -107,11 +131,11 @@ class Outage:
             return MemoryError()
         if cause in ("server error", "moved") and refusal is not None:
             error = self._route.server_error(refusal)
-            advice = " (this server is part of a cluster: use a RedisCluster client)"
-            error.args = (f"lock {lock.key!r}: {error}{advice * (cause == 'moved')}", *error.args[1:])
+            advice = _CLUSTER_ADVICE if cause == "moved" else ""
+            error.args = (f"lock {lock.key!r}: {error}{advice}", *error.args[1:])
             return error
-        if cause == "unreachable" and self.error is not None:  # the same one may be for many waiters
-            advice = ADVICE if forbids_scripts(self.error) else ""
+        if cause == "unreachable" and self.error is not None:  # each waiter gets its own copy
+            advice = _SCRIPT_ADVICE if forbids_scripts(self.error) else ""
             error = retold(self.error, f"lock {lock.key!r}: {self.error}{advice}", errors.ConnectionError)
             error.__cause__ = self.error
             return error

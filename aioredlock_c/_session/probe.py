@@ -1,75 +1,111 @@
-"""What a new connection is asked before it is used: can locks be renewed and released there, and may the server keep a
-queue for them?"""
+"""Check that a new connection can renew and release locks, and whether it can use the server-side queue."""
 
 from __future__ import annotations
 
 import asyncio
 import re
 import secrets
-from typing import Any
 
 from .._log import log, printable
 from .._transport.base import Route
 from .._transport.errors import forbids_scripts
 from .._transport.resp import CAN_RENEW, Link, Refusal, ask
 
-# All that the queue's script calls, in one script: wherever the connection breaks, nothing is left.
-#     KEYS: an empty one beside the queue, a lock, its queue. ARGV: the connection's channel, NUMSUB, PUBLISH.
+# Tries every command of the queue script on a scratch key. It is one script, so a disconnect leaves nothing behind.
 CAN_QUEUE = (
     CAN_RENEW
-    + """local S, refusal = KEYS[1], 0
-for _, command in ipairs({
-  {'RPUSH', S, 'x'}, {'LRANGE', S, 0, 0}, {'LPOS', S, 'x'}, {'LREM', S, 1, 'x'}, {'LPOP', S},
-  {'PUBSUB', ARGV[2], ARGV[1]}, {ARGV[3], ARGV[1], 'x'}
-}) do
-  local answer = redis.pcall(unpack(command))
-  if type(answer) == 'table' and answer.err and refusal == 0 then refusal = answer end
+    + """\
+-- KEYS[2] and KEYS[3], a lock and its queue, are only declared, so that the server checks access to them.
+local scratch_key = KEYS[1]
+local channel, numsub, publish = ARGV[1], ARGV[2], ARGV[3]
+local ALL_ALLOWED, HEAD, ONCE, ENTRY = 0, 0, 1, 'x'
+
+local first_error
+local function try(...)
+  local reply = redis.pcall(...)
+  if type(reply) == 'table' and reply.err then first_error = first_error or reply end
 end
-redis.call('DEL', S)
-return refusal"""
+
+try('RPUSH', scratch_key, ENTRY)
+try('LRANGE', scratch_key, HEAD, HEAD)
+try('LPOS', scratch_key, ENTRY)
+try('LREM', scratch_key, ONCE, ENTRY)
+try('LPOP', scratch_key)
+try('PUBSUB', numsub, channel)
+try(publish, channel, ENTRY)
+redis.call('DEL', scratch_key)
+return first_error or ALL_ALLOWED"""
 )
-REFUSES_ALL = re.compile(
+NO_CHANNEL = 0  # the connection does not use the queue, and waiters poll
+
+_SERVER_UNAVAILABLE = re.compile(
     r"\b(LOADING|BUSY|CLUSTERDOWN|MASTERDOWN|NOREPLICAS|MISCONF|READONLY|NOAUTH|ERR max number of clients)\b"
 )
-FOR_NOW = "OOM|MOVED|ASK|TRYAGAIN|CROSSSLOT"  # of a cluster: a slot moves, or no name of a queue is in that of the lock
+# Errors that do not rule out the queue. On a cluster, a slot may be migrating, or this one name may have no queue key.
+_INCONCLUSIVE = ("OOM",)
+_INCONCLUSIVE_ON_CLUSTER = ("OOM", "MOVED", "ASK", "TRYAGAIN", "CROSSSLOT")
 
 
 async def can_queue(link: Link, route: Route, name: str, queue: bool) -> int | None:
-    """Returns the number of the connection's channel. 0: it has none, and locks are polled for. None: so it is, but the
-    question has cost the connection, as with proxies that hang up: the next one is not to be asked for a queue.
+    """Probe a new connection, and subscribe it to a channel for grants if the server allows the queue.
 
-    name: of a lock there.
-    queue: is it asked for a queue?
+    Args:
+        link: The connection.
+        route: Its transport.
+        name: The name of any lock on this server, since ACL permissions may depend on the key.
+        queue: Whether to try the queue. If false, only renewal and release are checked.
 
-    Raises the server's error where it refuses every lock, or could take one and never let go.
+    Returns:
+        The channel's number, or NO_CHANNEL. None if trying the queue has made the connection unusable, as with
+        proxies that disconnect on an unknown command.
+
+    Raises:
+        Exception: The client library's error, if the server is unavailable or could not renew or release a lock.
     """
-    name, number = route.probe(name)
-    number = number or secrets.randbits(63) * 2 | 2
-    shard, sharded = ("S", "SHARD") if route.is_cluster else ("", "")
-    waiters, channel = queue_of(name, route.is_cluster), f"arl:{number:016x}"
-    keys = f"{waiters}:{number:016x}", name, waiters
-    commands: list[tuple[Any, ...]] = [("EVAL", CAN_RENEW, 1, keys[0])]
-    if queue:  # with RESP3 a connection that is subscribed takes other commands, too
-        words = channel, f"{sharded}NUMSUB", f"{shard}PUBLISH"
-        commands = [("EVAL", CAN_QUEUE, 3, *keys, *words), ("HELLO", 3), (f"{shard}SUBSCRIBE", channel)]
-    answers = await ask(link, commands, route.reply_timeout)
-    refusals = [route.readable(each) if isinstance(each, Refusal) else "" for each in answers]
-    end = type(answers[-1])
-    answers.clear()  # they may repeat a password, and tools that report errors show local variables
-    if (found := REFUSES_ALL.search(refusals[0])) or forbids_scripts(refusals[0]):
-        raise route.server_error(refusals[0][found.start() if found else 0 :])
-    if issubclass(end, asyncio.TimeoutError):
+    name, channel = route.probe(name)
+    channel = channel or secrets.randbits(63) * 2 | 2  # even and not zero
+    replies = await ask(link, _commands(name, channel, route.is_cluster, queue), route.reply_timeout)
+    timed_out = isinstance(replies[-1], asyncio.TimeoutError)
+    disconnected = isinstance(replies[-1], Exception)
+    script_error, *other_errors = (
+        route.readable(each) if isinstance(each, Refusal) else "" for each in replies
+    )
+    hello_error, subscribe_error = other_errors if queue else ("", "")
+    replies.clear()  # they may repeat a password, and error reporting tools show local variables
+
+    if unavailable := _SERVER_UNAVAILABLE.search(script_error):
+        raise route.server_error(script_error[unavailable.start() :])
+    if forbids_scripts(script_error):
+        raise route.server_error(script_error)
+    if timed_out:
         raise route.errors.TimeoutError("Timeout reading from the server")
-    if issubclass(end, Exception):
+    if disconnected:
         if queue:
             return None
         raise route.errors.ConnectionError("Connection closed by server.")
-    if re.match(FOR_NOW if route.is_cluster else "OOM", refusals[0]):
-        refusals[0] = ""
-    if any(refusals):
-        log.info("no queue on the server, locks are polled for: %s", printable(max(refusals)))
-        return None if queue and refusals[1] else 0
-    return number if queue else 0
+    if script_error.startswith(_INCONCLUSIVE_ON_CLUSTER if route.is_cluster else _INCONCLUSIVE):
+        script_error = ""
+    if error := subscribe_error or hello_error or script_error:
+        log.info("no queue on the server, locks are polled for: %s", printable(error))
+        return None if hello_error else NO_CHANNEL  # a subscribed RESP2 connection accepts no lock commands
+    return channel if queue else NO_CHANNEL
+
+
+def _commands(name: str, channel: int, cluster: bool, queue: bool) -> list[list[str | int]]:
+    waiters_key = queue_of(name, cluster)
+    scratch_key = f"{waiters_key}:{channel:016x}"
+    if not queue:
+        return [["EVAL", CAN_RENEW, 1, scratch_key]]
+    keys = scratch_key, name, waiters_key
+    channel_name = f"arl:{channel:016x}"
+    numsub, publish, subscribe = (
+        ("SHARDNUMSUB", "SPUBLISH", "SSUBSCRIBE") if cluster else ("NUMSUB", "PUBLISH", "SUBSCRIBE")
+    )
+    return [
+        ["EVAL", CAN_QUEUE, len(keys), *keys, channel_name, numsub, publish],
+        ["HELLO", 3],
+        [subscribe, channel_name],
+    ]
 
 
 def queue_of(name: str, cluster: bool) -> str:

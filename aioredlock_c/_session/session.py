@@ -1,7 +1,7 @@
-"""One session: it joins the engine, the connection and the event loop of all locks of a client's pool.
+"""A session joins the engine, the connection and the event loop for all locks of a client's pool.
 
-The C type beneath has the engine and the codec (src/python/session_type.c). `_core.pyi` lists what each side calls of
-the other.
+Its C base class contains the engine and the codec (src/python/session_type.c). `_core.pyi` lists the calls in both
+directions.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ import weakref
 from typing import TYPE_CHECKING, Any
 
 from .. import _process
+from .._compat import clock
 from .._compat.asyncio import report
-from .._core import Lock, _leak, _session_of
+from .._compat.cpython import leak
+from .._core import Lock, _session_of
 from .._core import Session as Core
 from .._log import log, printable
 from .._transport.base import Route
@@ -26,54 +28,71 @@ from .._transport.resp import Link, packed
 from ..losses import loss_error
 from ..owner import channel_of, owner_label, process
 from . import stats, watchdog
-from .connector import Dials
-from .outage import SPREAD, Outage
-from .probe import can_queue
+from .connector import Connector
+from .outage import BASE_BACKOFF, Outage
+from .probe import NO_CHANNEL, can_queue
 from .shutdown import Shutdown
 
-SLOW = 1.0  # seconds: where a dial takes longer another one begins beside it
-LATE = 0.005  # seconds: a timer that fires so late means that the loop was blocked
+ATTEMPT_STAGGER = 1.0  # seconds until a slow connection attempt is joined by a concurrent one
+LATE_TIMER_THRESHOLD = 0.005  # seconds; a timer that is later than this indicates a blocked loop
+QUEUE_PROBES = 2  # connections that the queue probe may break before an attempt continues without the queue
 
 
 class Session(Core, asyncio.BufferedProtocol):
-    """See the module. Made by `session_of`."""
+    """The locks of one connection pool on the running loop. Use `session_of` to get one.
+
+    Args:
+        route: The transport to the server.
+        pool: The client's pool, or a cluster node. The session closes when this object is collected.
+        name: The name of any lock on this server, for probing new connections.
+    """
 
     def __init__(self, route: Route, pool: object, name: str) -> None:
-        encoding = encoding_of(pool)  # raises for an unknown one, before anything begins
-        self._encode = None if encoding == "utf-8" else functools.partial(encoded, encoding)
-        self.route = route
-        # Of extensions: the loop does not keep the tasks that wait.
-        self.futures: set[asyncio.Future[Any]] = set()
+        encoding = encoding_of(pool)  # first, because it raises for an unknown encoding
+        self.route: Route = route
+        # Pending extensions: the loop has only weak references to the tasks that await them.
+        self.futures = set()
         self._link: Link | None = None
-        self._timer: asyncio.TimerHandle | None = None
-        self._due = 0.0  # when the timer is to fire, on the loop's clock
-        self._dialling_task: asyncio.Task[None] | None = None
-        self._dials = Dials(route, self._open, self._beside)
-        self._pause = 0.0  # seconds before the next dial
-        self._outage = outage = Outage(self, route)
-        self._refuses, self._serves, self._error = outage.refused, outage.ends, outage.error_of
-        self._name = name  # of a lock there, to ask new connections with
+        self._timer: clock.Timer | None = None
+        self._timer_deadline = 0.0  # by clock.monotonic()
+        self._connect_task: asyncio.Task[None] | None = None
+        self._connector = Connector(route, self._attempt, self._stagger)
+        self._backoff = 0.0  # seconds before the next connection attempt
+        self._outage = Outage(self, route)
+        self._probe_name = name
         self._shutdown = Shutdown(self)
-        self._cluster = route.is_cluster
-        loop, late = asyncio.get_running_loop(), self._shutdown.is_late
-        reference = weakref.ref(pool, lambda _: self._ended or self._wake())  # it ends when its pool is gone
-        # Last: from now on every lock of this pool finds it.
-        patience = max(route.patience, min(SPREAD, route.longest_pause))  # one failure says little
-        times = route.reply_timeout, route.dial_timeout, patience
-        super().__init__(loop, reference, *times, route.retries, owner_label(), route.repeats, late)
+        # Last, because it makes the session visible to every lock of the pool.
+        super().__init__(
+            loop=asyncio.get_running_loop(),
+            pool=weakref.ref(pool, self._on_pool_collected),
+            reply_timeout=route.reply_timeout,
+            connect_timeout=route.dial_timeout,
+            # Tolerate a single failure even if the client never retries.
+            retry_budget=max(route.patience, min(BASE_BACKOFF, route.longest_pause)),
+            retries=route.retries,
+            label=owner_label(),
+            encode=None if encoding == "utf-8" else functools.partial(encoded, encoding),
+            cluster=route.is_cluster,
+            repeats=route.repeats,
+            close_when_idle=self._shutdown.is_late,
+        )
 
     def __del__(self) -> None:
         super().__del__()
         if not self._ended:
             stats.remember(self)
 
-    # ---- from any thread ----
+    # ---- called from any thread ----
+
+    def _on_pool_collected(self, reference: object) -> None:
+        if not self._ended:
+            self._wake()
 
     def _wake(self) -> bool:
-        """Has the loop call _flush; False where it is closed.
+        """Schedule `_flush` on the loop. Return False if the loop is closed.
 
-        In debug mode uvloop looks at the topmost frame: let it be this one. CPython 3.11 also collects while it makes a
-        coroutine, and the frame of that one, once it was looked at, is broken.
+        This must be a Python function, because uvloop's debug mode inspects the topmost frame. In a finalizer on
+        CPython 3.11 that could otherwise be the frame of a half-created coroutine, which inspection corrupts.
         """
         if self.loop.is_closed():
             return False
@@ -81,6 +100,7 @@ class Session(Core, asyncio.BufferedProtocol):
         return True
 
     def _watch(self) -> None:
+        """Notify the watchdog that a lease may be overdue before its next check."""
         if self.route.has_standby:
             watchdog.wake()
         else:
@@ -90,184 +110,205 @@ class Session(Core, asyncio.BufferedProtocol):
 
     # ---- the timer ----
 
+    @property
+    def _due(self) -> float:
+        """The timer's deadline on the loop's clock, for `testing.server()`."""
+        return self.loop.time() + (self._timer_deadline - clock.monotonic())
+
     def _arm(self, seconds: float) -> None:
-        """Has _tick called in so many seconds, and not before."""
+        """Replace the timer with one that calls `_tick` after this delay."""
         if self._timer is not None:
             self._timer.cancel()
-        seconds = max(seconds, 0.001)  # 0 would overtake the loop's other timers, as asyncio.timeout's
-        self._due = self.loop.time() + seconds
-        self._timer = self.loop.call_later(seconds, self._fired)
+        seconds = max(seconds, 0.001)  # 0 would overtake the loop's other timers, such as asyncio.timeout's
+        self._timer_deadline = clock.monotonic() + seconds
+        self._timer = clock.Timer(self.loop, seconds, self._on_timer)
 
-    def _fired(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
-        if self.loop.time() - self._due > LATE and self._is_busy():
-            # The loop was blocked: first it reads the replies that wait in the socket. uvloop runs callbacks before it
-            # polls, asyncio after: two iterations.
+        if clock.monotonic() - self._timer_deadline > LATE_TIMER_THRESHOLD and self._is_busy():
+            # Read the replies that arrived while the loop was blocked before timing them out. That takes two
+            # iterations: uvloop runs callbacks before it polls, asyncio after.
             self.loop.call_soon(self.loop.call_soon, self._tick)
         else:
             self._tick()
 
-    # ---- the connection ----
+    # ---- connecting ----
 
     def _dial(self) -> None:
-        """A connection is wanted; or somebody new waits for it, who ends a pause."""
-        if self._dialling_task is None:
-            self._dialling_task = self._shutdown.start(self._connect(), self._dialled)
+        """Start connecting. If that is already in progress, a new waiter has arrived."""
+        if self._connect_task is None:
+            self._connect_task = self._shutdown.start_task(self._connect(), self._on_connect_done)
         else:
-            self._dials.hurry()
+            self._connector.skip_backoff()
 
     async def _connect(self) -> None:
-        """Dials until a connection stands, or nobody wants one any more."""
-        pause = self._pause
+        """Retry until a connection is established or no longer needed."""
+        backoff = self._backoff
         try:
-            while self._wants():
+            while self._needs_connection():
                 try:
-                    return self._take(await self._dials.first(pause))
+                    return self._attach(await self._connector.connect(backoff))
                 except Exception as error:
-                    pause = self._outage.failed(error, self._dials.began)
+                    backoff = self._outage.attempt_failed(error, self._connector.started_at)
         finally:
-            self._dials.close()
+            self._connector.close()
 
-    async def _open(self, questions: int = 2) -> Link:
-        """One dial: a connection that serves. questions: so many may be asked for a queue at the cost of their life."""
-        forks = _process.fork_count()
-        link: Link = await self.route.dial(self)
-        if link.reader is None:  # a relay's
-            return link
-        if self.route.address is not None:
-            watchdog.wake()  # it watches for another server
-        try:
-            channel = await can_queue(link, self.route, self._name, questions > 0)
-        except BaseException:
-            link.transport.abort()
-            raise
-        if channel is not None and forks == _process.fork_count():
-            return link._replace(channel=channel)
-        reset(link.transport, shared=True)  # perhaps with a child that was forked meanwhile
-        return await self._open(questions - (channel is None))
+    async def _attempt(self) -> Link:
+        """Open and probe a connection."""
+        queue_probes = QUEUE_PROBES
+        while True:
+            forks = _process.fork_count()
+            link = await self.route.dial(self)
+            if link.reader is None:  # a relay has no connection to probe
+                return link
+            if self.route.address is not None:
+                watchdog.wake()  # it listens for failovers
+            try:
+                channel = await can_queue(link, self.route, self._probe_name, queue_probes > 0)
+            except BaseException:
+                link.transport.abort()
+                raise
+            if channel is None:
+                queue_probes -= 1
+            elif forks == _process.fork_count():  # otherwise a child has a copy of the socket
+                return link._replace(channel=channel)
+            reset(link.transport, shared=True)
 
-    def _beside(self) -> float:
-        """Seconds until another dial begins beside one; a relay's client does that itself."""
-        return min(SLOW, self._dial_limit()) if self.route.has_standby else math.inf
+    def _stagger(self) -> float:
+        """Return the seconds until a concurrent attempt starts. A relay leaves that to its client."""
+        return min(ATTEMPT_STAGGER, self._connect_budget()) if self.route.has_standby else math.inf
 
-    def _take(self, link: Link) -> None:
-        """The session becomes the connection's protocol."""
+    def _attach(self, link: Link) -> None:
+        """Make the session the connection's protocol."""
         reader, transport = link.reader, link.transport
-        # At its end the old protocol has left the transport half open: nothing would ever be heard of it.
+        # After EOF the stream protocol leaves the transport half open, and we would never be notified.
         if reader is not None and (reader._buffer or reader.at_eof() or transport.is_closing()):
             transport.abort()
-            raise self.route.errors.ConnectionError("The server hangs up, or says more than it was asked")
+            raise self.route.errors.ConnectionError(
+                "The server closed the connection or sent unexpected data during the handshake"
+            )
         transport.set_protocol(self)
         self._link = link
         if self.route.address is not None:
             self.route.address = link.address
-        self._outage.connected(self._dials.began)
-        # Tasks do not run within the calls of a relay, or of TLS.
+        self._outage.connected(self._connector.started_at)
+        # Tasks must not be resumed inside the callbacks of a relay or of the TLS layer.
         direct = reader is not None and transport.get_extra_info("ssl_object") is None
-        self._connected(link.write, link.channel, direct)
-        if link.channel != 0 and not self._cluster:  # `who` finds the process by this one
-            link.write(packed("SUBSCRIBE", channel_of(self._tag) + process()))
+        self._connected(write=link.write, channel=link.channel, direct=direct)
+        if link.channel != NO_CHANNEL and not self.route.is_cluster:
+            link.write(
+                packed("SUBSCRIBE", channel_of(self._tag) + process())
+            )  # identifies the process to `who`
 
-    def _dialled(self, task: asyncio.Task[None]) -> None:
-        self._dialling_task = None
+    def _on_connect_done(self, task: asyncio.Task[None]) -> None:
+        self._connect_task = None
         self._dialling = False
         if self._ended:
             return
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._report(error, "could not connect to the lock server")
-            self.loop.call_later(SPREAD, self._flush)
+            clock.Timer(self.loop, BASE_BACKOFF, self._flush)
         else:
-            self._flush()  # cancelled by somebody else, or wanted anew since the task looked last
+            self._flush()  # starts over if the task was cancelled, or if a connection is needed again
+
+    # ---- redirects, failover and credentials ----
 
     def _redirect(self, request: int, command: bytes) -> None:
-        """The server has said that another one has the key of this command."""
-        self._shutdown.start(self.route.send(command), functools.partial(self._has_redirected, request))
+        """Send a command through the client, because another cluster node owns its key."""
+        self._shutdown.start_task(
+            self.route.send(command), functools.partial(self._on_redirect_done, request)
+        )
 
-    def _has_redirected(self, request: int, task: asyncio.Task[int]) -> None:
+    def _on_redirect_done(self, request: int, task: asyncio.Task[int]) -> None:
         error = None if task.cancelled() else task.exception()
         if self._ended:
             return
-        if isinstance(error, ReferenceError):  # nobody else can send it: the key will expire
+        if isinstance(error, ReferenceError):  # the client has been collected: the key will expire
             self._close()
-        elif error is not None and is_outage(error):  # was it executed? As after a cut
+        elif error is not None and is_outage(error):  # the outcome is unknown, as after a disconnect
             self._replace()
         else:
             self._redirected(request, None if task.cancelled() or error is not None else task.result())
 
     def move(self) -> None:
-        """Another server is the master: what is held is renewed there, and who waits tries there."""
+        """Reconnect after a failover, so that holders renew and waiters retry on the new primary."""
         log.info("there is a new primary: the locks move there")
         if self._link is not None:
-            self._outage.connected(None)
+            self._outage.expect_disconnect()
             self._reset()
-        elif self._dialling_task is not None:
-            self._dialling_task.cancel()  # it may wait, or dial the former one
+        elif self._connect_task is not None:
+            self._connect_task.cancel()  # it may be backing off, or connecting to the former primary
         self._flush()
 
     def log_in(self, command: bytes) -> None:
-        """The client has new credentials. This connection goes on with them, and who waits keeps the place."""
-        if self._login:  # the answer to the last ones is awaited still
-            self._replace(True)
+        """Send new credentials over the current connection, so that waiters keep their place in the queue."""
+        if self._login:  # the previous AUTH is still unanswered
+            self._replace(graceful=True)
         elif self._link is not None:
             self._login = self._unanswered + 1
             self._link.transport.write(command)
 
-    def _readable(self, text: bytes) -> str:
-        shown: str = self.route.readable(text.decode(errors="replace"))
-        return shown
-
-    def _reset(self, orderly: bool = False) -> None:
-        self._leave(orderly)
-        self._cut()
-
-    def _replace(self, orderly: bool = False) -> None:
-        """Another connection is to take the place of this one."""
-        self._reset(orderly)
-        self._flush()
+    # ---- disconnecting ----
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Called by the transport."""
+        """Handle a disconnect that the transport reports."""
         if self._link is not None:
             self._link = None
-            self._cut()
-            self._flush()
+            self._replace()
 
-    def _cut(self) -> None:
+    def _replace(self, graceful: bool = False) -> None:
+        """Drop the connection, and reconnect if one is needed."""
+        self._reset(graceful)
+        self._flush()
+
+    def _reset(self, graceful: bool = False) -> None:
+        """Drop the connection. The outcome of unanswered commands is then unknown."""
+        self._detach(graceful)
         self._disconnected()
-        self._pause = self._outage.cut()
+        self._backoff = self._outage.disconnected()
 
-    def _leave(self, orderly: bool) -> None:
+    def _detach(self, graceful: bool) -> None:
         link, self._link = self._link, None
         if link is not None:
-            self._shutdown.leave(link, orderly)
-
-    # ---- the end ----
+            self._shutdown.close_connection(link, graceful)
 
     def _close(self) -> None:
-        """For good: it is idle, its client or its loop is gone, or the user asks for it."""
+        """Close the session permanently. The next acquire creates a new one."""
         if self._ended:
             return
-        orderly = self._is_idle()
+        graceful = self._is_idle()
         stats.remember(self)
         self._end()
-        if self._timer is not None:  # it keeps the session
+        if self._timer is not None:  # it would keep the session alive
             self._timer.cancel()
-        self._leave(orderly)
-        self._shutdown.finish()
+        self._detach(graceful)
+        self._shutdown.cancel_tasks()
 
     def _inherited(self) -> None:
-        """This process is a child: the socket is the parent's. It is silenced here, and nothing is ever finalized:
-        closing a transport would make the parent's loop deaf."""
+        """Give up the parent's socket in a forked child, without closing the transport."""
         _process.abandon_services()
         socket = None if self._link is None else self._link.transport.get_extra_info("socket")
         if socket is not None and socket.fileno() >= 0:
             null = os.open(os.devnull, os.O_RDWR)
             os.dup2(null, socket.fileno())
             os.close(null)
-        _leak(dict(vars(self)))
+        leak(*vars(self).values())
 
-    # ---- what happened to locks ----
+    # ---- notifications from the engine ----
+
+    def _refuses(self) -> None:
+        self._outage.transient_error()
+
+    def _serves(self) -> None:
+        self._outage.recovered()
+
+    def _error(self, lock: Lock, cause: str, refusal: str | Exception | None) -> Exception:
+        return self._outage.error_of(lock, cause, refusal)
+
+    def _readable(self, text: bytes) -> str:
+        """Decode an error reply and redact credentials."""
+        return self.route.readable(text.decode(errors="replace"))
 
     def _notes(self, notes: list[tuple[Lock, str, int, str | Exception | None, Any, Any]]) -> None:
         """Holds that have ended, and answers to extensions: (lock, cause, reason, server's error, watch, future of the
@@ -301,27 +342,32 @@ if TYPE_CHECKING:
     _checked: type[_SessionCalls] = Session
 
 
-def session_of(redis: Any, name: str, refusal: str | Exception | None = None) -> Session:
-    """The session on the running loop for the lock of this name, made where there is none.
+def session_of(redis: object, name: str, refusal: str | Exception | None = None) -> Session:
+    """Return the running loop's session for a lock, and create it if necessary.
 
-    It belongs to the client's pool, or to one node of a cluster. refusal: what another node has said of the key.
+    Args:
+        redis: The lock's client.
+        name: The lock's name, which selects the node of a cluster.
+        refusal: The redirect that another node has sent for this name, if any.
     """
     pool = pool_for(redis, name, None if refusal is None else str(refusal))
-    found: Any = _session_of(pool)
-    return Session(route_of(redis, pool), pool, name) if found is None else found
+    found = _session_of(pool)
+    return found if isinstance(found, Session) else Session(route_of(redis, pool), pool, name)
 
 
 async def aclose(redis: object) -> None:
-    """Releases what this loop holds through a client and closes our connection to its server now.
+    """Release the locks that the running loop holds through a client, and close their connection.
 
-    Never required: the connection closes by itself when its client is gone, when it is idle, and when the loop shuts
-    down. Waiters of this loop end with an error. The client itself stays open, and a lock of it that is acquired later
-    opens a connection anew.
+    This is optional: the connection also closes when it is idle, when the client is collected, and when the loop shuts
+    down. Pending acquisitions on this loop raise an error. The client stays open, and a later acquisition reconnects.
 
-    redis: the client that was given to the lock.
-    Raises TypeError for a client that is not supported.
+    Args:
+        redis: The client that was given to the locks.
+
+    Raises:
+        TypeError: The client is not supported.
     """
     for pool in pools_of(redis):
-        session: Any = _session_of(pool)
-        if session is not None:
+        session = _session_of(pool)
+        if isinstance(session, Session):
             await session._shutdown.run()

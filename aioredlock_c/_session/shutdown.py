@@ -1,133 +1,114 @@
-"""The end of a session: when somebody asks for it, and in time where its loop ends."""
+"""Close a session in an orderly way, on request or when its event loop shuts down."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from asyncio import sleep  # tests of programs replace asyncio.sleep
-from collections.abc import AsyncGenerator, Callable, Coroutine
-from typing import Any, TypeVar
+from collections.abc import Callable, Coroutine
+from typing import TypeVar
 
-from .._compat.asyncio import start_task
+from .._compat import clock
+from .._compat.asyncio import on_loop_shutdown, start_task
 from .._core import Session
 from .._transport.connect import reset
 from .._transport.resp import Link
 
 T = TypeVar("T")
-DRAIN = 1.0  # seconds that a session which ends waits for releases ...
-LEAVE = 0.5  # ... of which holders have so many to leave by themselves, where the loop shuts down
-CLOSE = 0.5  # seconds for a transport to close in peace
-STEP = 0.002  # seconds between two looks meanwhile
+DRAIN_TIMEOUT = 1.0  # seconds that a closing session waits for releases
+HOLDER_GRACE = 0.5  # seconds of that time in which holders may release by themselves at loop shutdown
+CLOSE_TIMEOUT = 0.5  # seconds for the transports to close
+POLL_INTERVAL = 0.002  # seconds
 
 
-class _Farewell(asyncio.Protocol):
-    """Takes over a transport that is being closed, until it has."""
+class _ClosingProtocol(asyncio.Protocol):
+    """Replace the session as the protocol of a transport that is closing."""
 
-    def __init__(self, shutdown: Shutdown, link: Link) -> None:
-        self._shutdown, self._link = shutdown, link  # which must not be collected before
+    def __init__(self, link: Link, on_closed: Callable[[_ClosingProtocol], None]) -> None:
+        self._link = link  # its stream writer must not be collected before the transport has closed
+        self._on_closed = on_closed
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._shutdown._has_ended(self)
-
-
-class _Name(str):
-    """Of a hook that begins. Only a loop that has shut its generators down shows it, in a warning: this comes first.
-    test_a_generator_of_the_users_takes_a_lock_at_its_end fails without it."""
-
-    def __str__(self) -> str:
-        raise ResourceWarning
+        self._on_closed(self)
 
 
 class Shutdown:
-    """Knows what has to end before a session's loop may close: its tasks, and its transports.
+    """Track the tasks and transports of a session that must finish before its loop closes.
 
-    The hook is a generator left running on the loop, which `loop.shutdown_asyncgens()` closes. So the session learns of
-    the end of its loop in time to release what is held, and to close.
-
-    is_late: the loop has closed its generators: one of the user's takes a lock at its end.
+    Attributes:
+        is_late: The session was created during loop shutdown, for example by a generator's `finally` clause.
+        loop_ends: The session is closing because its loop shuts down.
     """
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._tasks: set[asyncio.Task[Any]] = set()
-        self._farewells: set[_Farewell] = set()
-        self.is_late = self.loop_ends = False
-        hook: Any = self._wait_for_the_loop()
-        name, hook.__qualname__ = hook.__qualname__, _Name()
-        with contextlib.suppress(StopIteration):
-            try:
-                hook.asend(None).send(None)
-            except ResourceWarning:
-                self.is_late = True
-                hook.asend(None).send(None)
-        hook.__qualname__ = name
-        self._hook = hook
+        self._tasks: set[asyncio.Task[object]] = set()
+        self._closing: set[_ClosingProtocol] = set()
+        self._hook = on_loop_shutdown(self._on_loop_shutdown)
+        self.is_late = self._hook.too_late
+        self.loop_ends = False
 
-    async def _wait_for_the_loop(self) -> AsyncGenerator[None, None]:
-        try:
-            yield
-        finally:
-            self.loop_ends = True
-            self._session._abandon()
-            await self.run(LEAVE)
-
-    def start(
-        self, coroutine: Coroutine[Any, Any, T], done: Callable[[asyncio.Task[T]], None]
+    def start_task(
+        self, coroutine: Coroutine[object, None, T], on_done: Callable[[asyncio.Task[T]], None]
     ) -> asyncio.Task[T]:
-        """A task that ends with the session. done: called afterwards."""
+        """Start a task that is cancelled when the session closes."""
         task = start_task(self._session.loop, coroutine)
         self._tasks.add(task)
-        task.add_done_callback(self._has_ended)
-        task.add_done_callback(done)
+        task.add_done_callback(self._on_task_done)
+        task.add_done_callback(on_done)
         return task
 
-    def leave(self, link: Link, orderly: bool) -> None:
-        """Gives a connection up: its end concerns nobody else any more."""
-        farewell = _Farewell(self, link)
-        self._farewells.add(farewell)
-        link.transport.set_protocol(farewell)
-        if orderly:
+    def close_connection(self, link: Link, graceful: bool) -> None:
+        """Detach a connection from the session and close it. Unless `graceful`, discard unsent data."""
+        protocol = _ClosingProtocol(link, self._on_connection_closed)
+        self._closing.add(protocol)
+        link.transport.set_protocol(protocol)
+        if graceful:
             link.transport.close()
         else:
             reset(link.transport)
 
-    def _has_ended(self, what: Any) -> None:
-        self._tasks.discard(what)
-        self._farewells.discard(what)
-        self._end_hook()
-
-    def _is_over(self) -> bool:
-        return self._session._ended and not self._tasks and not self._farewells
-
-    def _end_hook(self) -> None:
-        """It ends with the session, when nothing is left to wait for."""
-        if self._is_over() and not self._hook.ag_running:
-            with contextlib.suppress(StopIteration):
-                self._hook.aclose().send(None)
-
-    def finish(self) -> None:
-        """The session has ended: so does all that it has begun."""
+    def cancel_tasks(self) -> None:
+        """Cancel the tasks of a session that has closed."""
         for task in self._tasks:
             task.cancel()
-        self._end_hook()
+        self._unhook_if_finished()
 
-    async def run(self, leave: float = 0.0) -> None:
-        """Releases what the session holds, and closes it.
+    async def run(self, grace: float = 0.0) -> None:
+        """Release the session's locks and close it.
 
-        leave: seconds for the user's generators that the loop closes too, which may hold or take locks.
+        Args:
+            grace: Seconds to wait first for the application's generators, which the loop closes concurrently and
+                which may hold or acquire locks.
         """
-        session = self._session
-        end = session.loop.time() + DRAIN
+        session, started_at = self._session, clock.monotonic()
         try:
-            await self._until(session._is_idle, leave)
+            await _wait_until(session._is_idle, started_at + grace)
             session._retire()
-            await self._until(session._is_idle, end - session.loop.time())
+            await _wait_until(session._is_idle, started_at + DRAIN_TIMEOUT)
         finally:
             session._close()
-        await self._until(self._is_over, CLOSE)
+        await _wait_until(self._is_finished, clock.monotonic() + CLOSE_TIMEOUT)
 
-    async def _until(self, condition: Callable[[], bool], seconds: float) -> None:
-        """Waits until that is true, for so long at most."""
-        end = self._session.loop.time() + seconds
-        while not condition() and self._session.loop.time() < end:
-            await sleep(STEP)
+    async def _on_loop_shutdown(self) -> None:
+        self.loop_ends = True
+        self._session._abandon()
+        await self.run(HOLDER_GRACE)
+
+    def _on_task_done(self, task: asyncio.Task[object]) -> None:
+        self._tasks.discard(task)
+        self._unhook_if_finished()
+
+    def _on_connection_closed(self, protocol: _ClosingProtocol) -> None:
+        self._closing.discard(protocol)
+        self._unhook_if_finished()
+
+    def _is_finished(self) -> bool:
+        return self._session._ended and not self._tasks and not self._closing
+
+    def _unhook_if_finished(self) -> None:
+        if self._is_finished():
+            self._hook.cancel()
+
+
+async def _wait_until(condition: Callable[[], bool], deadline: float) -> None:
+    while not condition() and clock.monotonic() < deadline:
+        await clock.sleep(POLL_INTERVAL)

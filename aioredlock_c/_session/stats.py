@@ -1,35 +1,37 @@
-"""Counters: those of a session, and those of its predecessors, added up."""
+"""Add up the counters of a client's open and closed sessions."""
 
 from __future__ import annotations
 
-import asyncio
-import os
-import sys
 import threading
 import warnings
 import weakref
 from collections import Counter
-from typing import Any
 
-from .._core import Session, _sessions
+from .._compat.asyncio import running_loop
+from .._core import Session, _fork_generation, _sessions
 from .._transport.detect import is_blocking, pools_of
 
-_NOW = ("waiting_now", "queued_now", "held_now")  # how things are, as opposed to how often they happened
+_GAUGES = ("waiting_now", "queued_now", "held_now")
 _NAMES = (
-    *("acquired", "handed_off", "granted", "released", "given_up", *_NOW, "tries", "polled", "renewals"),
+    *("acquired", "handed_off", "granted", "released", "given_up", *_GAUGES, "tries", "polled", "renewals"),
     *("standby_renewals", "lost", "reconnects", "bytes_in", "bytes_out"),
 )
 
-# What the sessions counted that have ended: pool -> loop -> counts. All loops of a pool together are under the pool.
-_past: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
+# The counters of closed sessions, by pool and then by loop. The total over all loops has the pool as its second key.
+_closed: weakref.WeakKeyDictionary[object, weakref.WeakKeyDictionary[object, Counter[str]]] = (
+    weakref.WeakKeyDictionary()
+)
 _remembered: weakref.WeakSet[Session] = weakref.WeakSet()
-_lock = threading.RLock()  # of these two; a finalizer may need it within `stats`
-if sys.platform != "win32":
-    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release)
+_mutexes: dict[int, threading.RLock] = {}  # by fork generation: a child may inherit a locked mutex
+
+
+def _mutex() -> threading.RLock:
+    """Return the mutex for `_closed` and `_remembered`. It is reentrant because finalizers call `remember`."""
+    return _mutexes.setdefault(_fork_generation(), threading.RLock())
 
 
 class _Stats(dict[str, int]):
-    """What `stats` returns: a counter's former name is there too."""
+    """The result of `stats`, which warns when a deprecated name is read."""
 
     def __getitem__(self, name: str) -> int:
         if name == "renewed_elsewhere":
@@ -39,43 +41,46 @@ class _Stats(dict[str, int]):
         return super().__getitem__(name)
 
 
-def _past_of(pool: object, owner: object) -> Counter[str]:
-    counts: Counter[str] = _past.setdefault(pool, weakref.WeakKeyDictionary()).setdefault(owner, Counter())
-    return counts
+def _closed_counts(pool: object, scope: object) -> Counter[str]:
+    return _closed.setdefault(pool, weakref.WeakKeyDictionary()).setdefault(scope, Counter())
 
 
 def stats(redis: object) -> dict[str, int]:
-    """What the locks of the running loop have done through a client's connection pool.
+    """Return the lock counters of a client's connection pool, without I/O.
 
-    Where no loop runs, as in another thread, and for synchronous clients: what those of all loops have done together.
+    On a running event loop, the result covers that loop. Elsewhere, and for synchronous clients, it covers all loops.
+    The counters start at zero and only increase, also across reconnects:
 
-    redis: the client that was given to the lock.
+    - acquired: successful acquisitions.
+    - handed_off: leases passed between tasks of this process, without a round trip.
+    - granted: leases that the server-side queue passed to this process.
+    - released: holds released while their lease was valid.
+    - given_up: acquisitions that failed because the lock was held. Cancellations and errors do not count.
+    - tries: commands sent to acquire a key.
+    - polled: tries that followed a retry delay.
+    - renewals: renewals by the event loop.
+    - standby_renewals: renewals by the watchdog thread while the loop was blocked.
+    - lost: holds whose lease was lost.
+    - reconnects: connections that replaced a broken one.
+    - bytes_in, bytes_out: the size of replies and commands, without connection setup.
 
-    Returns numbers that only rise, from the first use of that pool on, over reconnects:
+    Three gauges give the current state:
 
-    acquired: holds that began.
-    handed_off: leases passed from task to task within the process, without a round trip.
-    granted: leases that the queue on the server passed to this process.
-    released: holds that were released while their lease was certain.
-    given_up: acquires that ended because somebody else held the lock; neither cancelled ones nor errors count.
-    tries: commands sent to take a key.
-    polled: those of them that followed a pause.
-    renewals: renewals by the event loop.
-    standby_renewals: renewals by the standby thread, for a loop that was blocked.
-    lost: leases lost, one for each hold.
-    reconnects: connections made in the place of one that broke.
-    bytes_in, bytes_out: bytes of replies and commands, without what opening a connection takes.
+    - waiting_now: pending acquisitions.
+    - queued_now: keys for which this process is in the server-side queue.
+    - held_now: leases held.
 
-    and three that say how it is now: waiting_now, acquires that wait; queued_now, keys for which this process is in the
-    queue on the server; held_now, leases held. All are zero before the first use. There is no I/O.
+    Args:
+        redis: The client that was given to the locks.
 
-    Raises TypeError for a client that is not supported.
+    Raises:
+        TypeError: The client is not supported.
     """
-    loop = None if is_blocking(redis) else asyncio._get_running_loop()
+    loop = None if is_blocking(redis) else running_loop()
     total = Counter(dict.fromkeys(_NAMES, 0))
     for pool in pools_of(redis, is_blocking(redis)):
-        with _lock:
-            total.update(_past_of(pool, loop or pool))
+        with _mutex():
+            total.update(_closed_counts(pool, loop or pool))
             for session in _sessions():
                 if session.pool() is pool and loop in (None, session.loop) and session not in _remembered:
                     total.update(session._counts())
@@ -83,11 +88,11 @@ def stats(redis: object) -> dict[str, int]:
 
 
 def remember(session: Session) -> None:
-    """Takes over the counters of a session that ends."""
+    """Keep the counters of a session that is closing."""
     pool = session.pool()
     if pool is not None:
-        counts = {name: count for name, count in session._counts().items() if name not in _NOW}
-        with _lock:
+        counts = {name: count for name, count in session._counts().items() if name not in _GAUGES}
+        with _mutex():
             _remembered.add(session)
-            for owner in (session.loop, pool):
-                _past_of(pool, owner).update(counts)
+            for scope in (session.loop, pool):
+                _closed_counts(pool, scope).update(counts)

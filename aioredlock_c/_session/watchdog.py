@@ -1,54 +1,36 @@
-"""The standby thread: it renews leases while the event loop that holds them is blocked, and listens to sentinels.
+"""The watchdog thread: it renews leases while their event loop is blocked, and listens to Sentinel.
 
-One daemon thread for the process. It sleeps until a lease could be overdue. Where one is, it opens a connection of the
-user's own client class, on a small event loop of its own, and renews what that loop has not renewed in time, until the
-loop runs again. It needs the GIL: a single call of C code that keeps it for longer than a lease lasts costs the lease.
+There is one daemon thread per process, called "standby" in logs and counters. It sleeps until a lease could be overdue.
+It needs the GIL, so a lease is still lost if one call into C code keeps the GIL for the whole TTL.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import math
 import threading
-import time
 from collections.abc import Callable, Coroutine
-from typing import Any
 
 from .. import _process
 from .._background.callbacks import run_later
 from .._background.loop import BackgroundLoop
-from .._compat import gevent
-from .._compat.asyncio import jitter, timeout
+from .._compat import clock, gevent
 from .._compat.cpython import leak
-from .._core import Session, _scripts, _sessions
+from .._core import Session, _sessions
 from .._log import log
 from .._transport.base import Route
-from .._transport.resp import Link, Refusal, ask
-from .connector import Dials
-
-RENEW = _scripts()["RENEW"][0]  # answers 1, renewed; 0, the key is another's; -1, it is gone
-LIMIT = 1.0  # seconds that an answer may take; another dial begins beside one that takes longer
-PAUSE = 0.05  # seconds at most after one that failed
-BLOCKED = 0.1  # seconds: a loop that takes longer to run a callback is blocked
-
-# name, value, token, ttl, sent_at: as Session._overdue gives them
-Lease = tuple[bytes, bytes, bytes, int, int]
+from .renewal import renew_while_blocked
 
 
-class _WatchdogLoop(BackgroundLoop):
-    """An event loop that needs no greenlets: none would be scheduled on the watchdog's system thread."""
-
-    async def getaddrinfo(
-        self, host: bytes | str | None, port: bytes | str | int | None, **hints: int
-    ) -> list[gevent.AddressInfo]:
-        return await gevent.getaddrinfo(host, port, **hints)
-
+class _WatchdogLoop(gevent.NativeThreadLoop, BackgroundLoop):
     def offload(self, callback: Callable[[], object]) -> None:
         if not gevent.are_greenlets():
             return run_later(callback)
-        for session in _sessions():  # their loops run on the application's thread
+        # The callback greenlet must be started on the application's thread, where the sessions' loops run.
+        for session in _sessions():
             if session.loop.is_running():
                 with contextlib.suppress(RuntimeError):  # closed just now
                     session.loop.call_soon_threadsafe(run_later, callback)
@@ -61,7 +43,7 @@ class _Watchdog:
     def __init__(self) -> None:
         self._loop = _WatchdogLoop(gevent.native_selector())
         self._wakeup = asyncio.Event()
-        self._tasks: dict[object, asyncio.Task[None]] = {}  # by session or route
+        self._tasks: dict[Session | Route, asyncio.Task[None]] = {}
         self._thread: gevent.NativeThread | None = None
         self._started = False
         self._stopping = False
@@ -102,125 +84,39 @@ class _Watchdog:
         try:
             while not self._stopping:
                 self._wakeup.clear()
-                timer = self._loop.call_later(self._start_tasks(), self._wakeup.set)
-                await self._wakeup.wait()
-                timer.cancel()
+                await clock.wait(self._wakeup, self._check_sessions())
         finally:
-            # Again, and all of them: before CPython 3.12 asyncio.wait_for may swallow a cancel, or leave its task.
+            # Repeat, for all tasks: before CPython 3.12, asyncio.wait_for may swallow a cancellation or leave a task.
             while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
                 for task in tasks:
                     task.cancel()
                 await asyncio.wait(tasks, timeout=0.01)
 
-    def _start_tasks(self) -> float:
-        """One for each session with something overdue or with Sentinel. Returns the seconds until the next look."""
-        delay = math.inf
+    def _check_sessions(self) -> float:
+        """Start tasks for overdue leases and for Sentinel. Return the seconds until the next check."""
+        next_check = math.inf
         for session in _sessions():
-            route = session.route
+            route: Route = session.route
             if session.loop.is_closed() or not route.has_standby:
                 continue
             if route.address is not None:
-                self._start(route, route.watch)
-            wait, _ = session._overdue(False)
-            if wait <= 0:
-                self._start(session, self._keep, session)
+                self._ensure_task(route, route.watch)
+            if (delay := session._overdue_in()) > 0:
+                next_check = min(next_check, delay)
             else:
-                delay = min(delay, wait)
-        return delay
+                self._ensure_task(session, functools.partial(renew_while_blocked, session))
+        return next_check
 
-    def _start(self, owner: object, work: Callable[..., Coroutine[Any, Any, None]], *arguments: Any) -> None:
+    def _ensure_task(self, owner: Session | Route, work: Callable[[], Coroutine[object, None, None]]) -> None:
         if owner not in self._tasks:
-            task = self._tasks[owner] = self._loop.create_task(work(*arguments))
-            task.add_done_callback(functools.partial(self._ended, owner))
+            task = self._tasks[owner] = self._loop.create_task(work())
+            task.add_done_callback(functools.partial(self._on_task_done, owner))
 
-    def _ended(self, owner: object, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, owner: Session | Route, task: asyncio.Task[None]) -> None:
         del self._tasks[owner]
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("the standby thread failed", exc_info=error)
         self._wakeup.set()
-
-    async def _keep(self, session: Session) -> None:
-        """Renews what is overdue until the session's loop runs again, or nothing is left to renew."""
-        route, running = session.route, asyncio.Event()
-        try:
-            _when_it_runs(session, lambda: self._loop.call_soon_threadsafe(running.set))
-        except RuntimeError:  # the loop was closed just now
-            return
-        link: Link | None = None
-        dials, pause = Dials(route, lambda: route.connect(**route.login), lambda: LIMIT), 0.0
-        try:
-            while not running.is_set():
-                wait, _ = session._overdue(False)
-                if wait == math.inf:
-                    return
-                if wait > 0:
-                    with contextlib.suppress(asyncio.TimeoutError):
-                        async with timeout(wait):
-                            await running.wait()
-                    continue
-                try:
-                    link = link or await dials.first(pause)
-                    # Connect first, then take: what is taken counts as sent.
-                    await _renew(session, link, session._overdue(True)[1])
-                    keep = route.address is None  # else there may be another server by the next time
-                except Exception as error:
-                    log.debug("the standby thread could not renew leases: %s", route.readable(repr(error)))
-                    keep, pause, route.login = False, jitter.uniform(PAUSE / 2, PAUSE), {}
-                if link is not None and not keep:
-                    link.transport.abort()
-                    link = None
-        finally:
-            dials.close()
-            if link is not None:
-                link.transport.abort()
-
-
-def _when_it_runs(session: Session, callback: Any) -> None:
-    """Has the session's loop call it, and log for how long it was blocked."""
-    asked, blocked_since = time.monotonic(), time.monotonic() - session._quiet()
-
-    def runs() -> None:
-        now = time.monotonic()
-        if now - asked > BLOCKED:
-            log.warning(
-                "event loop blocked for up to %.3f s: a standby thread renewed the locks, for stall_limit seconds at "
-                "most; call what blocks through asyncio.to_thread",
-                now - blocked_since,
-            )
-        with contextlib.suppress(RuntimeError):  # the standby thread has ended meanwhile
-            callback()
-
-    session.loop.call_soon_threadsafe(runs)
-
-
-async def _renew(session: Session, link: Link, leases: list[Lease]) -> None:
-    """Sends one renewal for each lease, and gives every answer, or that there is none, to the session."""
-    commands = [("EVAL", RENEW, 1, name, value, -(-ttl // 1_000_000)) for name, value, _, ttl, _ in leases]
-    answers: list[Any] = []
-    waiting = leases[::-1]
-    try:
-        answers = await ask(link, commands, LIMIT)
-        for command, answer in zip(commands, answers, strict=True):
-            if isinstance(answer, Refusal) and answer.startswith(("MOVED ", "ASK ")):
-                answer = await _renew_there(session.route, answer, command)
-            session._renewed(waiting.pop(), answer if isinstance(answer, int) else None)
-    finally:
-        while waiting:
-            session._renewed(waiting.pop(), None)
-    if answers and isinstance(answers[-1], Exception):
-        raise answers[-1]
-
-
-async def _renew_there(route: Route, refusal: str, command: tuple[Any, ...]) -> Any:
-    """Sends one renewal to another node of a cluster; refusal: "MOVED 3999 127.0.0.1:6381", whose key it is now."""
-    try:
-        link = await route.connect_to(refusal)
-    except Exception as error:
-        return error
-    try:
-        return (await ask(link, [("ASKING",), command], LIMIT))[1]
-    finally:
-        link.transport.abort()
 
 
 class _WatchdogService:
@@ -234,7 +130,7 @@ class _WatchdogService:
         with self._mutex:
             if self._watchdog is None and _process.is_forking():
                 return
-            self._watchdog = self._watchdog or _Watchdog()
+            self._watchdog = self._watchdog or contextvars.Context().run(_Watchdog)
             try:
                 self._watchdog.wake()
             except RuntimeError:

@@ -1,4 +1,4 @@
-/* The methods of Session: what its connection, session.py, the loop and the standby thread call. _core.pyi has their types. */
+/* The methods of Session. _core.pyi has their types. */
 #include "python/dispatch.h"
 #include "python/events.h"
 #include "python/link.h"
@@ -6,13 +6,13 @@
 
 #include <string.h>
 
-/* ---- called by the transport, as asyncio.BufferedProtocol has them ---- */
+/* ---- called by the transport: asyncio.BufferedProtocol ---- */
 
 static PyObject *session_get_buffer(PyObject *self, PyObject *Py_UNUSED(sizehint))
 {
     if (SESSION(self)->input != NULL)
         return Py_NewRef(SESSION(self)->input);
-    PyErr_SetString(PyExc_RuntimeError, "the connection is gone");
+    PyErr_SetString(PyExc_RuntimeError, "the session is closed");
     return NULL;
 }
 
@@ -74,8 +74,8 @@ static PyObject *session_tick(PyObject *self, PyObject *Py_UNUSED(unused))
 
 /* ---- called by relay.py ---- */
 
-/* _reply(n, reply, error): the answer to the n-th unanswered command, 0 being the oldest. `error`: the exception
- * that an error reply stands for, or None. */
+/* _reply(n, reply, error): delivers the reply to the n-th unanswered command, 0 being the oldest. `error` is the
+ * exception behind an error reply, or None. */
 static PyObject *session_reply(PyObject *self, PyObject *args)
 {
     GUARD;
@@ -93,45 +93,46 @@ static PyObject *session_reply(PyObject *self, PyObject *args)
     Py_RETURN_NONE;
 }
 
-/* _redirected(request, answer): the answer to a command that went elsewhere, or None: an error that passes. */
+/* _redirected(request, reply): delivers the reply to a redirected command; None for a transient error. */
 static PyObject *session_redirected(PyObject *self, PyObject *args)
 {
     GUARD;
     struct session *s = SESSION(self);
     arl_ns now = clock_now();
     unsigned request;
-    PyObject *answer;
+    PyObject *reply;
     long value = 0;
 
-    if (!PyArg_ParseTuple(args, "IO:_redirected", &request, &answer))
+    if (!PyArg_ParseTuple(args, "IO:_redirected", &request, &reply))
         return NULL;
-    if (answer != Py_None)
-        value = PyLong_AsLong(answer);
+    if (reply != Py_None)
+        value = PyLong_AsLong(reply);
     if (value == -1 && PyErr_Occurred())
         return NULL;
-    /* No effect where the connection has broken meanwhile. */
-    (void)arl_reply(s->engine, request, answer == Py_None ? ARL_PASSES : ARL_ANSWERED, value, now);
+    /* No effect if the connection has broken meanwhile. */
+    (void)arl_reply(s->engine, request, reply == Py_None ? ARL_PASSES : ARL_ANSWERED, value, now);
     dispatch_input(s, now);
     Py_RETURN_NONE;
 }
 
 /* ---- called by session.py ---- */
 
-/* _connected(write, channel, direct): a connection stands. `channel`: the number of its channel on the server; 0: it has
- * no queue there, and locks are polled for. */
-static PyObject *session_connected(PyObject *self, PyObject *args)
+/* _connected(write, channel, direct): a connection is established. `channel` is the number of its channel for
+ * grants, or 0 if waiters must poll. With `direct`, tasks may be resumed inside buffer_updated. */
+static PyObject *session_connected(PyObject *self, PyObject *args, PyObject *kwargs)
 {
     GUARD;
+    static char *names[] = {"write", "channel", "direct", NULL};
     struct session *s = SESSION(self);
     PyObject *write;
     unsigned long long channel;
     int direct;
     arl_ns now = clock_now();
 
-    if (!PyArg_ParseTuple(args, "OKp:_connected", &write, &channel, &direct))
+    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "OKp:_connected", names, &write, &channel, &direct))
         return NULL;
     if (s->link.write != NULL || session_has_ended(s)) {
-        PyErr_SetString(PyExc_RuntimeError, "the session takes no connection");
+        PyErr_SetString(PyExc_RuntimeError, "the session is closed or already connected");
         return NULL;
     }
     s->direct = direct;
@@ -142,7 +143,7 @@ static PyObject *session_connected(PyObject *self, PyObject *args)
     Py_RETURN_NONE;
 }
 
-/* _disconnected(): what was unanswered is in doubt. _flush() afterwards. */
+/* _disconnected(): marks the outcome of unanswered commands as unknown. Call _flush() afterwards. */
 static PyObject *session_disconnected(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     GUARD;
@@ -155,25 +156,26 @@ static PyObject *session_disconnected(PyObject *self, PyObject *Py_UNUSED(unused
     Py_RETURN_NONE;
 }
 
-/* _unreachable(final, age): what began so many seconds ago has failed, since the server is away: arl_unreachable. */
-static PyObject *session_unreachable(PyObject *self, PyObject *args)
+/* _unreachable(permanent, elapsed): a connection attempt has failed after `elapsed` seconds. */
+static PyObject *session_unreachable(PyObject *self, PyObject *args, PyObject *kwargs)
 {
     GUARD;
+    static char *names[] = {"permanent", "elapsed", NULL};
     struct session *s = SESSION(self);
     arl_ns now = clock_now();
-    double age;
-    int final;
+    double elapsed;
+    int permanent;
 
-    if (!PyArg_ParseTuple(args, "pd:_unreachable", &final, &age))
+    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "pd:_unreachable", names, &permanent, &elapsed))
         return NULL;
     if (session_has_ended(s))
         Py_RETURN_NONE;
-    arl_unreachable(s->engine, final != 0, now - ns_of(age), now);
+    arl_unreachable(s->engine, permanent != 0, now - ns_of(elapsed), now);
     dispatch_input(s, now);
     Py_RETURN_NONE;
 }
 
-/* _retire(): nothing new finds it, every wait and hold ends; what is owed is still sent. */
+/* _retire(): hides the session from new locks and ends every wait and hold. Pending releases are still sent. */
 static PyObject *session_retire(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     GUARD;
@@ -188,7 +190,7 @@ static PyObject *session_retire(PyObject *self, PyObject *Py_UNUSED(unused))
     Py_RETURN_NONE;
 }
 
-/* _abandon(): the loop ends, and what is not renewed stays on the server until it expires. */
+/* _abandon(): at loop shutdown, leaves the leases that are not renewed to expire on the server. */
 static PyObject *session_abandon(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     GUARD;
@@ -200,7 +202,7 @@ static PyObject *session_abandon(PyObject *self, PyObject *Py_UNUSED(unused))
     Py_RETURN_NONE;
 }
 
-/* _end(): for good; the transport is session.py's to close. */
+/* _end(): closes the engine permanently. The caller closes the transport. */
 static PyObject *session_end(PyObject *self, PyObject *unused)
 {
     GUARD;
@@ -213,7 +215,7 @@ static PyObject *session_end(PyObject *self, PyObject *unused)
     session_delist(s);
     arl_close(s->engine, now);
     Py_XDECREF(session_disconnected(self, unused));
-    arl_unreachable(s->engine, true, now, now); /* nobody waits for an answer any more */
+    arl_unreachable(s->engine, true, now, now); /* fails the calls that await a reply */
     dispatch_input(s, now);
     Py_RETURN_NONE;
 }
@@ -230,14 +232,14 @@ static PyObject *session_is_busy_method(PyObject *self, PyObject *Py_UNUSED(unus
     return PyBool_FromLong(session_is_busy(SESSION(self)));
 }
 
-static PyObject *session_wants(PyObject *self, PyObject *Py_UNUSED(unused))
+static PyObject *session_needs_connection(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     GUARD;
     return PyBool_FromLong(!session_has_ended(SESSION(self)) && SESSION(self)->wanted);
 }
 
-/* _dial_limit(): seconds that a dial, or a pause between two, may take; infinite where nothing is held. */
-static PyObject *session_dial_limit(PyObject *self, PyObject *Py_UNUSED(unused))
+/* _connect_budget(): seconds that a connection attempt or a backoff may take; infinite if nothing is held. */
+static PyObject *session_connect_budget(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     GUARD;
     arl_ns limit = arl_dial_limit(SESSION(self)->engine, clock_now());
@@ -265,74 +267,105 @@ static PyObject *session_counts(PyObject *self, PyObject *Py_UNUSED(unused))
 static PyObject *session_is_wanted(PyObject *self, PyObject *name)
 {
     GUARD;
-    Py_ssize_t length;
-    const char *text = PyUnicode_AsUTF8AndSize(name, &length);
+    PyObject *key = PyUnicode_AsEncodedString(name, "utf-8", "surrogateescape");
+    bool wanted;
 
-    return text == NULL ? NULL : PyBool_FromLong(arl_is_wanted(SESSION(self)->engine, text, (size_t)length));
+    if (key == NULL)
+        return NULL;
+    wanted = arl_is_wanted(SESSION(self)->engine, PyBytes_AS_STRING(key), (size_t)PyBytes_GET_SIZE(key));
+    Py_DECREF(key);
+    return PyBool_FromLong(wanted);
 }
 
-/* ---- called by the standby thread, from there ---- */
+/* ---- called on the watchdog thread ---- */
 
-/* _overdue(take): (seconds until the next look, [(name, value, token, ttl, sent_at), ..]): the leases that the loop has
- * not renewed in time, taken where `take` is true. Times of the list are nanoseconds, for _renewed. */
-static PyObject *session_overdue(PyObject *self, PyObject *take)
+/* _overdue_in(): seconds until a lease may be overdue, possibly infinite. The session calls _watch() if that time
+ * becomes earlier. */
+static PyObject *session_overdue_in(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     GUARD;
     struct session *s = SESSION(self);
-    PyObject *taken = PyList_New(0), *one;
-    arl_ns now = clock_now(), next = ARL_NEVER;
-    struct arl_command command;
-    char value[RESP_VALUE_MAX];
+    arl_ns now = clock_now();
+    arl_ns next = session_has_ended(s) ? ARL_NEVER : arl_overdue(s->engine, now, NULL);
 
-    if (!session_has_ended(s))
-        next = arl_overdue(s->engine, now, NULL);
-    while (taken != NULL && take == Py_True && next <= now) {
-        next = arl_overdue(s->engine, now, &command);
-        if (next > now)
-            break;
-        one = Py_BuildValue("(y#y#y#LL)", command.key, (Py_ssize_t)command.key_length, value,
-                            (Py_ssize_t)resp_value(&s->output, command.token, value), command.token,
-                            (Py_ssize_t)ARL_TOKEN_SIZE, (long long)command.ttl, (long long)command.sent_at);
-        if (one == NULL || PyList_Append(taken, one) < 0)
-            Py_CLEAR(taken);
-        Py_XDECREF(one);
-    }
     s->standby_looks = next;
-    if (taken == NULL)
-        return NULL;
-    return Py_BuildValue("(dN)", next <= now ? 0.0 : seconds_of(next == ARL_NEVER ? next : next - now),
-                         taken);
+    return PyFloat_FromDouble(next <= now ? 0.0 : seconds_of(next == ARL_NEVER ? next : next - now));
 }
 
-/* _renewed(lease, answer): what came of a lease that was taken: 1 renewed, 0 another's, -1 gone; None: not known. */
-static PyObject *session_renewed(PyObject *self, PyObject *args)
+/* Returns lease_type(key=, value=, token=, ttl_ns=, sent_at_ns=), or NULL with an exception. */
+static PyObject *lease_new(struct session *s, PyObject *lease_type, const struct arl_command *command)
+{
+    /* Copy first: the command points into the engine, and allocating a dict may run finalizers that change it. */
+    char value[RESP_VALUE_MAX];
+    Py_ssize_t value_length = (Py_ssize_t)resp_value(&s->output, command->token, value);
+    uint8_t token[ARL_TOKEN_SIZE];
+    PyObject *key, *fields, *lease;
+
+    memcpy(token, command->token, sizeof(token));
+    key = PyBytes_FromStringAndSize(command->key, (Py_ssize_t)command->key_length);
+    if (key == NULL)
+        return NULL;
+    fields = Py_BuildValue("{sN sy# sy# sL sL}", "key", key, "value", value, value_length, "token", token,
+                           (Py_ssize_t)sizeof(token), "ttl_ns", (long long)command->ttl, "sent_at_ns",
+                           (long long)command->sent_at);
+    lease = fields == NULL ? NULL : PyObject_VectorcallDict(lease_type, NULL, 0, fields);
+    Py_XDECREF(fields);
+    return lease;
+}
+
+/* _take_overdue(lease_type): the leases that the loop has not renewed in time. Their renewals count as sent from now
+ * on, so connect first. */
+static PyObject *session_take_overdue(PyObject *self, PyObject *lease_type)
 {
     GUARD;
+    struct session *s = SESSION(self);
+    PyObject *leases = PyList_New(0);
+    arl_ns now = clock_now();
+    struct arl_command command;
+
+    while (leases != NULL && !session_has_ended(s) && arl_overdue(s->engine, now, &command) <= now) {
+        PyObject *lease = lease_new(s, lease_type, &command);
+
+        if (lease == NULL || PyList_Append(leases, lease) < 0)
+            Py_CLEAR(leases);
+        Py_XDECREF(lease);
+    }
+    return leases;
+}
+
+/* _renewed(key, token, ttl_ns, sent_at_ns, reply): delivers the renewal script's reply for a lease from _take_overdue;
+ * None if the outcome is unknown. */
+static PyObject *session_renewed(PyObject *self, PyObject *args, PyObject *kwargs)
+{
+    GUARD;
+    static char *names[] = {"key", "token", "ttl_ns", "sent_at_ns", "reply", NULL};
     struct session *s = SESSION(self);
     struct arl_command command = {.verb = ARL_RENEW};
-    Py_ssize_t key_length, value_length, token_length;
-    const char *value, *token;
+    Py_ssize_t key_length, token_length;
+    const char *token;
     long long ttl, sent_at;
-    PyObject *answer;
+    PyObject *reply;
     long number = 0;
 
-    if (!PyArg_ParseTuple(args, "(y#y#y#LL)O:_renewed", &command.key, &key_length, &value, &value_length,
-                          &token, &token_length, &ttl, &sent_at, &answer))
+    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "y#y#LLO:_renewed", names, &command.key, &key_length,
+                                     &token, &token_length, &ttl, &sent_at, &reply))
         return NULL;
-    if (answer != Py_None)
-        number = PyLong_AsLong(answer);
+    if (token_length != ARL_TOKEN_SIZE)
+        return PyErr_Format(PyExc_ValueError, "token must have %d bytes", (int)ARL_TOKEN_SIZE);
+    if (reply != Py_None)
+        number = PyLong_AsLong(reply);
     if (number == -1 && PyErr_Occurred())
         return NULL;
     command.key_length = (size_t)key_length;
     command.token = (const uint8_t *)token;
     command.ttl = ttl;
     command.sent_at = sent_at;
-    arl_renewed(s->engine, &command, answer == Py_None ? ARL_UNSURE : ARL_ANSWERED, number, clock_now());
+    arl_renewed(s->engine, &command, reply == Py_None ? ARL_UNSURE : ARL_ANSWERED, number, clock_now());
     Py_RETURN_NONE;
 }
 
-/* _quiet(): seconds since the loop last ran code of this session. */
-static PyObject *session_quiet(PyObject *self, PyObject *Py_UNUSED(unused))
+/* _inactive_for(): seconds since the loop last ran code of this session. */
+static PyObject *session_inactive_for(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     GUARD;
     return PyFloat_FromDouble(seconds_of(clock_now() - SESSION(self)->ran));
@@ -347,20 +380,21 @@ PyMethodDef session_methods[] = {
     {"_redirected", session_redirected, METH_VARARGS, NULL},
     {"_flush", session_flush, METH_NOARGS, NULL},
     {"_tick", session_tick, METH_NOARGS, NULL},
-    {"_connected", session_connected, METH_VARARGS, NULL},
+    {"_connected", (PyCFunction)(void (*)(void))session_connected, METH_VARARGS | METH_KEYWORDS, NULL},
     {"_disconnected", session_disconnected, METH_NOARGS, NULL},
-    {"_unreachable", session_unreachable, METH_VARARGS, NULL},
+    {"_unreachable", (PyCFunction)(void (*)(void))session_unreachable, METH_VARARGS | METH_KEYWORDS, NULL},
     {"_retire", session_retire, METH_NOARGS, NULL},
     {"_abandon", session_abandon, METH_NOARGS, NULL},
     {"_end", session_end, METH_NOARGS, NULL},
     {"_is_idle", session_is_idle_method, METH_NOARGS, NULL},
     {"_is_busy", session_is_busy_method, METH_NOARGS, NULL},
-    {"_wants", session_wants, METH_NOARGS, NULL},
-    {"_dial_limit", session_dial_limit, METH_NOARGS, NULL},
+    {"_needs_connection", session_needs_connection, METH_NOARGS, NULL},
+    {"_connect_budget", session_connect_budget, METH_NOARGS, NULL},
     {"_is_wanted", session_is_wanted, METH_O, NULL},
     {"_counts", session_counts, METH_NOARGS, NULL},
-    {"_overdue", session_overdue, METH_O, NULL},
-    {"_renewed", session_renewed, METH_VARARGS, NULL},
-    {"_quiet", session_quiet, METH_NOARGS, NULL},
+    {"_overdue_in", session_overdue_in, METH_NOARGS, NULL},
+    {"_take_overdue", session_take_overdue, METH_O, NULL},
+    {"_renewed", (PyCFunction)(void (*)(void))session_renewed, METH_VARARGS | METH_KEYWORDS, NULL},
+    {"_inactive_for", session_inactive_for, METH_NOARGS, NULL},
     {NULL, NULL, 0, NULL},
 };

@@ -25,7 +25,7 @@ from support.servers import Server, running_server
 from support.waiting import aeventually
 
 from aioredlock_c import Redisson
-from aioredlock_c._session.connector import Dials
+from aioredlock_c._session.connector import Connector
 from aioredlock_c._transport.base import Route
 
 ONCE = Retry(NoBackoff(), 0)
@@ -112,14 +112,14 @@ def test_who_comes_during_a_dial_that_fails_bears_no_pause_after_it(run: Run) ->
             ends.append(asyncio.get_running_loop().create_future())
             return await ends[-1]
 
-        dials: Any = Dials(Route(), dial, lambda: 60.0)
-        first = asyncio.create_task(dials.first(0))
+        connector = Connector(Route(), dial, lambda: 60.0)
+        first = asyncio.create_task(connector.connect(0))
         await aeventually(lambda: len(ends) == 1)
-        dials.hurry()
+        connector.skip_backoff()
         ends[0].set_exception(OSError("no such name"))
         with pytest.raises(OSError, match="no such name"):
             await first
-        second = asyncio.create_task(dials.first(60))
+        second = asyncio.create_task(connector.connect(60))
         await aeventually(lambda: len(ends) == 2)
         ends[1].set_result("the connection")
         assert await second == "the connection"
@@ -144,9 +144,9 @@ def test_a_dial_that_is_ready_in_spite_of_its_cancel_leaves_nothing_open(run: Ru
                 await asyncio.sleep(60)
             return link
 
-        dials: Any = Dials(Route(), dial, lambda: 0.0)
-        assert await dials.first(0) == "the first"
-        dials.close()
+        connector = Connector(Route(), dial, lambda: 0.0)
+        assert await connector.connect(0) == "the first"
+        connector.close()
         await asyncio.wait_for(closed.wait(), 10)
 
     run(main)

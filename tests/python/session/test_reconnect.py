@@ -22,7 +22,7 @@ from support.servers import Server, running_server, start_server
 from support.waiting import aeventually
 
 from aioredlock_c import Redisson
-from aioredlock_c._session.connector import Dials
+from aioredlock_c._session.connector import Connector
 
 BEFORE = -1  # the command does not reach the server
 ALL = None  # the whole reply passes, then the cut
@@ -222,13 +222,13 @@ def test_clients_that_are_cut_at_once_come_back_one_by_one(
                 client = await stack.enter_async_context(via(proxy))
                 await stack.enter_async_context(Redisson(client, key=f"{key}-{number}"))
             pauses: list[float] = []
-            first = Dials.first
+            connect = Connector.connect
 
-            def noting(dials: Dials, pause: float) -> Coroutine[Any, Any, Any]:
+            def noting(connector: Connector, pause: float) -> Coroutine[Any, Any, Any]:
                 pauses.append(pause)
-                return first(dials, pause)
+                return connect(connector, pause)
 
-            monkeypatch.setattr(Dials, "first", noting)
+            monkeypatch.setattr(Connector, "connect", noting)
             proxy.cut()
             await aeventually(lambda: len(pauses) >= 20)
             assert max(pauses) - min(pauses) > 0.02

@@ -1,0 +1,140 @@
+"""Renew a session's overdue leases from the watchdog thread, over a separate connection."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections import deque
+from dataclasses import dataclass
+
+from .._background.loop import BackgroundLoop
+from .._compat import clock
+from .._compat.asyncio import jitter, timeout
+from .._core import Session, _scripts
+from .._log import log
+from .._transport.base import Route
+from .._transport.resp import Link, Refusal, ask
+from .connector import Connector
+
+RENEW_SCRIPT, _ = _scripts()["RENEW"]
+REPLY_TIMEOUT = 1.0  # seconds; also the delay before a concurrent connection attempt
+MAX_RETRY_DELAY = 0.05  # seconds after a failure
+BLOCKED_THRESHOLD = 0.1  # seconds; a loop that takes longer to run a callback is reported as blocked
+
+_LOOP_BLOCKED = (
+    "event loop blocked for up to %.3f s: a standby thread renewed the locks, for stall_limit seconds at most; "
+    "run blocking calls through asyncio.to_thread"
+)
+_IO_THREAD_STALLED = (
+    "synchronous locks were stalled for up to %.3f s: a standby thread renewed them. Look for an overloaded machine, "
+    "code that keeps the GIL, a slow finalizer, or a greenlet that does not yield"
+)
+
+
+@dataclass(frozen=True)
+class Lease:
+    """An overdue lease, created by `Session._take_overdue`."""
+
+    key: bytes
+    value: bytes  # of the key on the server
+    token: bytes  # identifies the lease in the engine
+    ttl_ns: int
+    sent_at_ns: int  # on the engine's clock
+
+    def renew_command(self) -> list[str | bytes | int]:
+        ttl_ms = (self.ttl_ns + 999_999) // 1_000_000
+        return ["EVAL", RENEW_SCRIPT, 1, self.key, self.value, ttl_ms]
+
+
+async def renew_while_blocked(session: Session) -> None:
+    """Renew overdue leases until the session's loop runs again or nothing is left to renew."""
+    route: Route = session.route
+    try:
+        loop_runs = _ping_loop(session)
+    except RuntimeError:  # the loop was closed just now
+        return
+    connector = Connector(route, lambda: route.connect(**route.login), lambda: REPLY_TIMEOUT)
+    link: Link | None = None
+    backoff = 0.0
+    try:
+        while not loop_runs.is_set() and (delay := session._overdue_in()) < math.inf:
+            if delay > 0:
+                with contextlib.suppress(asyncio.TimeoutError):
+                    async with timeout(delay):
+                        await loop_runs.wait()
+                continue
+            try:
+                link = link or await connector.connect(backoff)
+                await _renew_overdue(session, link)
+                reusable = (
+                    route.address is None
+                )  # with Sentinel, the primary may change before the next renewal
+            except Exception as error:
+                log.debug("the standby thread could not renew leases: %s", route.readable(repr(error)))
+                reusable = False
+                backoff = jitter.uniform(MAX_RETRY_DELAY / 2, MAX_RETRY_DELAY)
+                route.login = {}  # the cached credentials may have expired
+            if link is not None and not reusable:
+                link.transport.abort()
+                link = None
+    finally:
+        connector.close()
+        if link is not None:
+            link.transport.abort()
+
+
+def _ping_loop(session: Session) -> asyncio.Event:
+    """Return an event that is set when the session's loop runs. That loop then logs how long it was blocked."""
+    watchdog_loop, loop_runs = asyncio.get_running_loop(), asyncio.Event()
+    pinged_at = clock.monotonic()
+    blocked_since = pinged_at - session._inactive_for()
+    message = _IO_THREAD_STALLED if isinstance(session.loop, BackgroundLoop) else _LOOP_BLOCKED
+
+    def respond() -> None:
+        now = clock.monotonic()
+        try:
+            if now - pinged_at > BLOCKED_THRESHOLD:
+                log.warning(message, now - blocked_since)
+        finally:
+            with contextlib.suppress(RuntimeError):  # the watchdog thread has ended
+                watchdog_loop.call_soon_threadsafe(loop_runs.set)
+
+    session.loop.call_soon_threadsafe(respond)
+    return loop_runs
+
+
+async def _renew_overdue(session: Session, link: Link) -> None:
+    """Send one renewal for each overdue lease, and report every outcome to the engine."""
+    unreported = deque(session._take_overdue(Lease))
+    try:
+        replies = await ask(link, [lease.renew_command() for lease in unreported], REPLY_TIMEOUT)
+        for reply in replies:
+            outcome: object = reply
+            if isinstance(reply, Refusal) and reply.startswith(("MOVED ", "ASK ")):
+                outcome = await _follow_redirect(session.route, reply, unreported[0])
+            _report(session, unreported.popleft(), outcome if isinstance(outcome, int) else None)
+    finally:
+        for lease in unreported:
+            _report(session, lease, None)
+    if replies and isinstance(replies[-1], Exception):
+        raise replies[-1]
+
+
+def _report(session: Session, lease: Lease, reply: int | None) -> None:
+    session._renewed(
+        key=lease.key, token=lease.token, ttl_ns=lease.ttl_ns, sent_at_ns=lease.sent_at_ns, reply=reply
+    )
+
+
+async def _follow_redirect(route: Route, redirect: str, lease: Lease) -> object:
+    """Renew a lease on the cluster node that a MOVED or ASK reply names. Return the reply or the error."""
+    try:
+        link = await route.connect_to(redirect)
+    except Exception as error:
+        return error
+    try:
+        _, reply = await ask(link, [["ASKING"], lease.renew_command()], REPLY_TIMEOUT)
+        return reply
+    finally:
+        link.transport.abort()

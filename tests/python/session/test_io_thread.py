@@ -1,0 +1,108 @@
+"""The I/O thread of synchronous locks at exit, and when it is stalled."""
+
+import pytest
+from session.fresh_process import PATCHES, run_fresh
+
+# Registered before the import, so it runs after every handler that the package registers.
+EARLY_HANDLER = "import atexit; atexit.register(lambda: at_exit())\n"
+
+
+@pytest.mark.portable
+@pytest.mark.parametrize("library", ["threading", "gevent"])
+@pytest.mark.wall_clock
+def test_locks_work_until_the_last_exit_handler(any_server, key, library):
+    source = """
+def at_exit():
+    global late
+    renewals = stats(client)["renewals"]
+    until(lambda: stats(client)["renewals"] > renewals or not lock.is_locked())
+    waiter.join()
+    late = Lock(client, key + "-late")
+    print(lock.is_locked(), results, late.acquire())
+
+logging.disable(logging.WARNING)  # "was never released"
+lock, results = Lock(client, key, timeout=2, renew=True), []
+lock.acquire()
+waiter = threading.Thread(target=lambda: results.append(Lock(client, key).acquire(blocking_timeout=0.5)), daemon=True)
+waiter.start()
+"""
+    output = run_fresh(source, any_server, key, before=EARLY_HANDLER, library=library)
+    assert output == "True [False] True\n"
+    assert not any_server.admin().exists(key, f"{key}-late")
+
+
+@pytest.mark.portable
+def test_exit_is_silent_while_daemon_threads_work(any_server, key):
+    source = """
+from aioredlock_c._portal.thread import on_exit
+
+def work():
+    while True:
+        with Lock(client, key):
+            pass
+
+on_exit(lambda: asyncio.sleep(3600))  # the exit does not wait for it
+for _ in range(3):
+    threading.Thread(target=work, daemon=True).start()
+until(lambda: stats(client)["acquired"] > 20)
+"""
+    run_fresh(source, any_server, key)
+    admin = any_server.admin()
+    admin.delete(key, *admin.keys(f"{key}*"))
+
+
+@pytest.mark.portable
+def test_a_finalizer_at_shutdown_does_not_hang(any_server, key):
+    source = """
+import gc
+
+class Cycle:
+    def __del__(self):
+        try:
+            Lock(client, key).acquire()
+        except RuntimeError as error:
+            print(error)
+
+with Lock(client, key):
+    pass
+gc.set_threshold(10**9)  # only the collection at shutdown finds the cycle
+cycle = Cycle()
+cycle.itself = cycle
+del cycle
+"""
+    assert "during interpreter shutdown" in run_fresh(source, any_server, key)
+
+
+def test_discarding_exit_handlers_releases_nothing(any_server, key):
+    source = """
+import atexit
+
+with Lock(client, key) as lock:
+    atexit._clear()
+    assert lock.owned()
+os._exit(0)
+"""
+    run_fresh(source, any_server, key)
+
+
+@pytest.mark.parametrize("library", PATCHES)
+@pytest.mark.wall_clock
+def test_the_watchdog_covers_a_stalled_io_thread(any_server, key, library):
+    source = """
+from aioredlock_c._portal.thread import submit
+
+def stall():
+    while lock.is_locked() and stats(client)["standby_renewals"] < 2:
+        native_sleep(0.01)
+
+messages, client = [], redis.Redis(host="localhost", port=port)
+handle_records(lambda record: messages.append(record.getMessage()))
+with Lock(client, key, timeout=1.5, renew=True, thread_local=False) as lock:
+    submit(stall)
+    until(lambda: messages)
+    assert lock.owned(), messages
+print(messages[0])
+"""
+    before = "from aioredlock_c._compat.gevent import _unpatched; native_sleep = _unpatched('time').sleep\n"
+    message = run_fresh(source, any_server, key, before=before, library=library)
+    assert message.startswith("synchronous locks were stalled") and "asyncio" not in message
