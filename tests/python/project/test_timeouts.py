@@ -64,7 +64,12 @@ def test_the_page_and_the_source_agree() -> None:
 
 @pytest.mark.parametrize(
     ("old", "new"),
-    [("3.3 s", "3.4 s"), ("up to 800 ms", "up to 801 ms"), ("`STAY_AFTER`", "`STAYS`"), ("`SLOW`", "`LATE`")],
+    [
+        ("3.3 s", "3.4 s"),
+        ("up to 800 ms", "up to 801 ms"),
+        ("`STAY_AFTER`", "`STAYS`"),
+        ("`ATTEMPT_STAGGER`", "`LATE_TIMER_THRESHOLD`"),
+    ],
 )
 def test_a_difference_is_found(old: str, new: str) -> None:
     assert old in PAGE

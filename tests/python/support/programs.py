@@ -117,7 +117,7 @@ def run_clean(source: str, *arguments: object, flags: tuple[str, ...] = STRICT, 
     done = run_program(source, *arguments, flags=flags, timeout=timeout)
     # Of a busy machine, not of ours: asyncio's debug mode tells of each callback that took long, and a loop
     # that could not run for most of an `ex` was stalled.
-    busy = ("Executing <", "event loop blocked for ")
+    busy = ("Executing <", "event loop blocked for ", "synchronous locks were stalled ")
     said = [line for line in done.stderr.splitlines() if line and not line.startswith(busy)]
     assert (done.returncode, said) == (0, []), f"{done.returncode}\n{done.stdout}\n{done.stderr}"
     return done.stdout

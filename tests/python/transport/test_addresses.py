@@ -69,7 +69,8 @@ async def prefer_the_second(host: Host, key: str) -> None:
 def test_the_last_working_address_is_preferred_while_it_is_listed(
     run: Run, host: Host, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("aioredlock_c._session.session.SLOW", 30)  # no concurrent attempts on a busy machine
+    # No concurrent attempts on a busy machine.
+    monkeypatch.setattr("aioredlock_c._session.session.ATTEMPT_STAGGER", 30)
 
     async def main() -> None:
         await prefer_the_second(host, key)
