@@ -21,8 +21,8 @@ from pathlib import Path
 import redis.asyncio
 from redis.asyncio.lock import Lock as RedisPyLock
 
+from .._keys import REDISSON_PREFIX
 from ..lock import Lock
-from ..redisson import PREFIX
 
 PROCESSES = 2
 TASKS = 20  # in each of them
@@ -111,7 +111,7 @@ async def conduct(
     client: redis.asyncio.Redis, url: str, times: int, name: str, kind: type[Lock | RedisPyLock]
 ) -> tuple[bool, float]:
     """Has all processes count with one kind of lock. Is the count right? And how many seconds did it take?"""
-    key = f"{PREFIX}demo-{secrets.token_hex(4)}"  # whoever has rights to the keys of Redisson alone can run this
+    key = f"{REDISSON_PREFIX}demo-{secrets.token_hex(4)}"  # works with an ACL for Redisson keys only
     goal, loop = PROCESSES * TASKS * times, asyncio.get_running_loop()
     spawn = multiprocessing.get_context("spawn")
     # They wait for each other before they begin.

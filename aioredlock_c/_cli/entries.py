@@ -10,9 +10,8 @@ from enum import IntEnum
 
 from redis.exceptions import NoPermissionError
 
+from .._keys import PERMIT_INFIX, REDISSON_PREFIX
 from ..owner import channel_of, owner_in
-from ..redisson import PREFIX
-from ..semaphore import PERMIT
 from .database import Database
 from .node import expect, is_wrong_type
 from .output import lease_summary
@@ -31,7 +30,7 @@ _OUR_FORMAT = re.compile(
     rb"[0-9a-f]{8}-[0-9a-f]{4}-[48][0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}(:[^:]*:\d+(:\S+)?)?"
 )
 _REDIS_PY_FORMAT = re.compile(rb"[0-9a-f]{12}[14][0-9a-f]{3}[89ab][0-9a-f]{15}")
-_LOCK_NAME = re.compile(rf"\A{re.escape(PREFIX)}|{re.escape(PERMIT)}[0-9]+\Z")
+_LOCK_NAME = re.compile(rf"\A{re.escape(REDISSON_PREFIX)}|{re.escape(PERMIT_INFIX)}[0-9]+\Z")
 _NUMBER_OR_PROSE = re.compile(rb"\A-?\d*(\.\d+)?\Z|[\x00- ]")
 
 

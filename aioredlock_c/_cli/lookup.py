@@ -8,8 +8,7 @@ from dataclasses import dataclass, field
 
 from redis.exceptions import NoPermissionError
 
-from ..redisson import PREFIX
-from ..semaphore import PERMIT
+from .._keys import PERMIT_INFIX, REDISSON_PREFIX
 from .database import Database
 from .entries import Entry, Kind, read_entries
 from .output import CommandError
@@ -46,7 +45,7 @@ class Candidates:
 
 async def _scan_permit_numbers(database: Database, name: str) -> set[int] | None:
     """Return the numbers of all existing permits, or None if a scan is too expensive or not allowed."""
-    prefix = database.encode(name + PERMIT)
+    prefix = database.encode(name + PERMIT_INFIX)
     pattern = re.sub(rb"[*?\[\]\\]", rb"\\\g<0>", prefix) + b"[1-9]*"
     numbers: set[int] = set()
     try:
@@ -67,12 +66,16 @@ async def _add_permits(database: Database, name: str, found: Candidates) -> None
     """Search for permits. The server does not know a semaphore's limit, and any permit can be free."""
 
     async def read(numbers: Iterable[int]) -> bool:
-        entries, denied = await read_entries(database, [f"{name}{PERMIT}{number}" for number in numbers])
+        entries, denied = await read_entries(
+            database, [f"{name}{PERMIT_INFIX}{number}" for number in numbers]
+        )
         found.permits += entries
         found.denied |= denied
         return bool(entries)
 
-    if not await read(range(1, PERMITS + 1)) and (found.recognized or f"{name}{PERMIT}1" in found.denied):
+    if not await read(range(1, PERMITS + 1)) and (
+        found.recognized or f"{name}{PERMIT_INFIX}1" in found.denied
+    ):
         return
     numbers = await _scan_permit_numbers(database, name)
     if numbers is not None:
@@ -89,7 +92,7 @@ async def look_up(database: Database, name: str, exact: bool = False) -> Candida
     Raises:
         RedisError: A key could not be read. Missing permissions are tolerated if another key holds the lock.
     """
-    found = Candidates(*await read_entries(database, [name] if exact else [PREFIX + name, name]))
+    found = Candidates(*await read_entries(database, [name] if exact else [REDISSON_PREFIX + name, name]))
     if not exact:
         await _add_permits(database, name, found)
     if found.denied and not any(entry.kind >= Kind.POSSIBLE for entry in found.entries):

@@ -7,8 +7,7 @@ from typing import NamedTuple
 
 from redis.exceptions import RedisError
 
-from ..redisson import PREFIX
-from ..semaphore import PERMIT
+from .._keys import PERMIT_INFIX, REDISSON_PREFIX
 from .database import Database
 from .entries import MAX_TOKEN_BYTES, MISSING, Entry, Kind, classify, read_entries
 from .node import Node, expect
@@ -81,7 +80,7 @@ async def scan_keys(
 async def _pages(database: Database, node: Node, pattern: bytes) -> AsyncIterator[_Page]:
     """Filter on the server for as long as it runs the script; leave the remaining keys to the caller."""
     cursor = b"0"
-    arguments = pattern, PAGE, MAX_TOKEN_BYTES, PREFIX, PERMIT
+    arguments = pattern, PAGE, MAX_TOKEN_BYTES, REDISSON_PREFIX, PERMIT_INFIX
     while isinstance(reply := await node.attempt("EVAL", _FILTER, 0, cursor, *arguments), list):
         cursor, found, unread = expect(reply, list)
         yield _Page(

@@ -10,11 +10,10 @@ import weakref
 
 from .._compat import clock
 from .._compat.asyncio import jitter
-from .._core import Lock, Session
+from .._core import Session
 from .._log import log, printable
 from .._transport.base import Route
 from .._transport.errors import forbids_scripts, is_final, retold
-from ..exceptions import LockNotAcquiredError, lock_error
 
 LOG_THRESHOLD = 1.0  # seconds; a shorter outage is not logged
 BASE_BACKOFF = 0.05  # seconds over which reconnects are spread; doubles with each failure
@@ -110,11 +109,11 @@ class Outage:
         if client is not None:
             _proven_clients.add(client)
 
-    def error_of(self, lock: Lock, cause: str, refusal: str | Exception | None) -> Exception:
+    def error_of(self, key: str, cause: str, refusal: str | Exception | None) -> Exception:
         """Return the exception for a failed lock operation, from the client's own library.
 
         Args:
-            lock: The lock, whose key the message names.
+            key: The key that the message names.
             cause: Why the engine ended the operation.
             refusal: The server's error reply, or the exception of a relay's client.
 
@@ -125,18 +124,16 @@ class Outage:
         errors = self._route.errors
         if isinstance(refusal, Exception):
             return refusal
-        if cause == "gave up":
-            return lock_error(LockNotAcquiredError, lock, "was not acquired: somebody else has it")
         if cause == "no memory":
             return MemoryError()
         if cause in ("server error", "moved") and refusal is not None:
             error = self._route.server_error(refusal)
             advice = _CLUSTER_ADVICE if cause == "moved" else ""
-            error.args = (f"lock {lock.key!r}: {error}{advice}", *error.args[1:])
+            error.args = (f"lock {key!r}: {error}{advice}", *error.args[1:])
             return error
         if cause == "unreachable" and self.error is not None:  # each waiter gets its own copy
             advice = _SCRIPT_ADVICE if forbids_scripts(self.error) else ""
-            error = retold(self.error, f"lock {lock.key!r}: {self.error}{advice}", errors.ConnectionError)
+            error = retold(self.error, f"lock {key!r}: {self.error}{advice}", errors.ConnectionError)
             error.__cause__ = self.error
             return error
         kind, text = {
@@ -145,5 +142,5 @@ class Outage:
             "closed": (errors.ConnectionError, "the connection was closed"),
             "unreachable": (errors.ConnectionError, "connecting to the server took too long"),
         }.get(cause, (RuntimeError, f"internal error: {cause}"))
-        made: Exception = kind(f"lock {lock.key!r}: {text}")
+        made: Exception = kind(f"lock {key!r}: {text}")
         return made

@@ -11,21 +11,20 @@ import functools
 import math
 import os
 import weakref
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from .. import _process
 from .._compat import clock
 from .._compat.asyncio import report
 from .._compat.cpython import leak
-from .._core import Lock, _session_of
 from .._core import Session as Core
+from .._core import _session_of
 from .._log import log, printable
 from .._transport.base import Route
 from .._transport.connect import reset
 from .._transport.detect import encoded, encoding_of, pool_for, pools_of, route_of
 from .._transport.errors import is_outage
 from .._transport.resp import Link, packed
-from ..losses import loss_error
 from ..owner import channel_of, owner_label, process
 from . import stats, watchdog
 from .connector import Connector
@@ -81,6 +80,21 @@ class Session(Core, asyncio.BufferedProtocol):
         super().__del__()
         if not self._ended:
             stats.remember(self)
+
+    # ---- called by holds ----
+
+    @property
+    def loop_ends(self) -> bool:
+        """Whether the session is closing because its loop shuts down."""
+        return self._shutdown.loop_ends
+
+    def error_of(self, key: str, cause: str, reply: str | Exception | None) -> Exception:
+        """See `Outage.error_of`."""
+        return self._outage.error_of(key, cause, reply)
+
+    def adopt(self, task: asyncio.Task[object]) -> None:
+        """Keep a task alive, and cancel it when the session closes."""
+        self._shutdown.adopt(task)
 
     # ---- called from any thread ----
 
@@ -303,26 +317,9 @@ class Session(Core, asyncio.BufferedProtocol):
     def _serves(self) -> None:
         self._outage.recovered()
 
-    def _error(self, lock: Lock, cause: str, refusal: str | Exception | None) -> Exception:
-        return self._outage.error_of(lock, cause, refusal)
-
     def _readable(self, text: bytes) -> str:
         """Decode an error reply and redact credentials."""
         return self.route.readable(text.decode(errors="replace"))
-
-    def _notes(self, notes: list[tuple[Lock, str, int, str | Exception | None, Any, Any]]) -> None:
-        """Holds that have ended, and answers to extensions: (lock, cause, reason, server's error, watch, future of the
-        extensions)."""
-        for lock, cause, reason, refusal, watch, extending in notes:
-            try:
-                if cause == "lost":
-                    lock._lost(self.loop, watch, loss_error(lock, reason, refusal))
-                elif cause == "closed" and self._shutdown.loop_ends:
-                    lock._outlives_loop()
-            except Exception as error:  # of a log handler: the next lock's loss is reported all the same
-                self._report(error, "the loss of a lock could not be reported")
-            if extending is not None and not extending.done():
-                extending.set_result((cause, refusal))
 
     def _slow(self) -> None:
         log.warning(

@@ -51,10 +51,14 @@ class Shutdown:
     ) -> asyncio.Task[T]:
         """Start a task that is cancelled when the session closes."""
         task = start_task(self._session.loop, coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._on_task_done)
+        self.adopt(task)
         task.add_done_callback(on_done)
         return task
+
+    def adopt(self, task: asyncio.Task[object]) -> None:
+        """Cancel a task when the session closes."""
+        self._tasks.add(task)
+        task.add_done_callback(self._on_task_done)
 
     def close_connection(self, link: Link, graceful: bool) -> None:
         """Detach a connection from the session and close it. Unless `graceful`, discard unsent data."""

@@ -38,6 +38,11 @@ void arl_slice_refused(struct arl_slice *slice)
     *slice = (struct arl_slice){.length = FIRST, .holds = slice->holds, .waited = true};
 }
 
+void arl_slice_end(struct arl_slice *slice, arl_ns now)
+{
+    slice->began_at = arl_ns_min(slice->began_at, now - slice->length);
+}
+
 bool arl_slice_is_over(const struct arl_slice *slice, arl_ns now)
 {
     return now - slice->began_at >= slice->length;

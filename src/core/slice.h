@@ -35,4 +35,7 @@ int arl_slice_pollers(const struct arl_slice *slice, uint32_t waiters);
  * all. They get 4 % of the time, and up to 7 % where tasks of this process wait (`backlog`). */
 arl_ns arl_slice_opening(const struct arl_slice *slice, bool backlog, struct arl_random *random, arl_ns now);
 
+/* Ends the slice early: the next release goes to the server. */
+void arl_slice_end(struct arl_slice *slice, arl_ns now);
+
 #endif

@@ -12,4 +12,11 @@ bool events_take(struct session *session, arl_ns now, struct arl_command *comman
 /* What Python calls a cause; constant text. */
 const char *events_cause(enum arl_cause cause);
 
+/* Drops the handle and wakes the hold's acquire or release with this result. `error` may be NULL. */
+void events_end_operation(struct session *session, struct hold *hold, enum arl_cause cause, PyObject *error,
+                          arl_ns now);
+
+/* The hold is about to give up its handle: an extension in progress fails. */
+void events_cancel_extension(struct hold *hold);
+
 #endif

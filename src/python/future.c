@@ -95,7 +95,7 @@ PyObject *future_add_done_callback(PyObject *self, PyObject *const *args, Py_ssi
 
 /* ---- the state ---- */
 
-/* Asked by semaphore.py, which drives several calls in one task. */
+/* For any_of.py, which drives several calls in one task. */
 PyObject *future_done(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     return PyBool_FromLong(AWAITABLE(self)->woken || AWAITABLE(self)->cancelled);

@@ -1,5 +1,5 @@
-/* The short way through the constructors of Redisson and Lock: what __init__ has made of arguments once
- * holds for other locks with the same ones, whatever their client, key and `carry` are. All else goes through __init__.
+/* The cached constructor of Redisson and Lock. The options that __init__ derived from some arguments are reused for
+ * later calls with the same arguments, whatever their client, key and `carry` are. Other calls go through __init__.
  *
  * A constructor in Python that remembers what it has checked (functools.lru_cache) takes 1.9 us instead of 0.3, and
  * 50 tasks need 1.4 times the processor time for each lock. */
@@ -7,18 +7,19 @@
 
 #include <string.h>
 
-#define POSITIONAL_MOST 6 /* the seventh is `carry`, in one of the classes */
-#define PATTERN_MOST 24   /* pointers */
-#define KEPT_MOST 32      /* patterns */
-#define KEY_MOST 512      /* characters; above that __init__ counts the bytes */
+#define MAX_POSITIONAL 6 /* the seventh is `carry`, in one of the classes */
+#define MAX_PATTERN 32   /* pointers */
+#define MAX_KEPT 32      /* patterns */
+#define MAX_KEY 512      /* characters; above that __init__ counts the bytes */
 
 /* A call of the class. Its pattern is what the settings depend on: types, names, and the other arguments. */
 struct making {
-    PyObject *redis, *key, *carry;   /* the arguments that differ from lock to lock, borrowed */
-    PyObject *pool;                  /* of the client, owned */
-    PyObject *connection_class;      /* owned */
-    PyObject *pattern[PATTERN_MOST]; /* borrowed */
-    size_t length;                   /* of the pattern */
+    PyObject *redis, *key, *carry;  /* the arguments that differ from lock to lock, borrowed */
+    PyObject *pool;                 /* of the client, owned */
+    PyObject *connection_class;     /* owned */
+    PyObject *execute;              /* execute_command of the client, owned */
+    PyObject *pattern[MAX_PATTERN]; /* borrowed */
+    size_t length;                  /* of the pattern */
 };
 
 /* ---- what settings depend on ---- */
@@ -60,7 +61,7 @@ static bool read_call(struct making *call, struct module_state *state, PyObject 
 {
     Py_ssize_t count = positional + (keywords == NULL ? 0 : PyTuple_GET_SIZE(keywords));
 
-    if (positional > POSITIONAL_MOST || 2 * count + 4 > PATTERN_MOST)
+    if (positional > MAX_POSITIONAL || 2 * count + 5 > MAX_PATTERN)
         return false;
     for (Py_ssize_t i = 0; i < count; i++) {
         PyObject *name = i < positional ? NULL : PyTuple_GET_ITEM(keywords, i - positional);
@@ -81,16 +82,22 @@ static bool read_call(struct making *call, struct module_state *state, PyObject 
     call->pattern[call->length++] = (PyObject *)Py_TYPE(call->redis);
     call->pattern[call->length++] = (PyObject *)Py_TYPE(call->pool);
     call->pattern[call->length++] = call->connection_class;
+    /* A replaced method may rewrite keys. Neither the function nor the type keeps the client alive. */
+    call->execute = attribute(call->redis, state->str_execute_command);
+    call->pattern[call->length++] = PyMethod_Check(call->execute) ? PyMethod_GET_FUNCTION(call->execute)
+                                                                  : (PyObject *)Py_TYPE(call->execute);
     return true;
 }
 
-/* ---- what __init__ has made of them: a list of (settings, shown, prefix, pattern) ---- */
+/* ---- the cache: a list of tuples ---- */
+
+enum { CACHED_OPTIONS, CACHED_PREFIX, CACHED_PATTERN };
 
 /* Borrowed, or NULL. */
 static PyObject *look_up(const struct module_state *state, const struct making *call)
 {
     for (Py_ssize_t i = 0; i < PyList_GET_SIZE(state->made); i++) {
-        PyObject *made = PyList_GET_ITEM(state->made, i), *pattern = PyTuple_GET_ITEM(made, 3);
+        PyObject *made = PyList_GET_ITEM(state->made, i), *pattern = PyTuple_GET_ITEM(made, CACHED_PATTERN);
 
         if ((size_t)PyTuple_GET_SIZE(pattern) == call->length &&
             memcmp(&PyTuple_GET_ITEM(pattern, 0), call->pattern, call->length * sizeof(PyObject *)) == 0)
@@ -106,17 +113,18 @@ static int keep(struct module_state *state, const struct making *call, const str
     PyObject *pattern, *made;
     int result;
 
-    if (lock->redis == NULL || lock->on_lost != NULL || state->stand_in != NULL ||
+    if (lock->redis == NULL || lock->customized || state->stand_in != NULL ||
         PyObject_HasAttrString(call->pool, "is_master")) /* a pool of Sentinel's, perhaps one of replicas */
         return 0;
     pattern = PyTuple_New((Py_ssize_t)call->length);
     for (size_t i = 0; pattern != NULL && i < call->length; i++)
         PyTuple_SET_ITEM(pattern, i, Py_NewRef(call->pattern[i]));
-    made = Py_BuildValue("(OONN)", lock->settings, lock->shown,
-                         PyUnicode_Substring(lock->name, 0, lock_settings(lock)->prefix), pattern);
+    made = Py_BuildValue("(ONN)", lock->options,
+                         PyUnicode_Substring(lock->name, 0, ((struct options *)lock->options)->prefix_length),
+                         pattern);
     result = made == NULL ? -1 : PyList_Insert(state->made, 0, made);
     Py_XDECREF(made);
-    return result < 0 ? -1 : PyList_SetSlice(state->made, KEPT_MOST, PY_SSIZE_T_MAX, NULL);
+    return result < 0 ? -1 : PyList_SetSlice(state->made, MAX_KEPT, PY_SSIZE_T_MAX, NULL);
 }
 
 /* ---- constructing ---- */
@@ -127,7 +135,7 @@ static PyObject *name_of(PyObject *prefix, PyObject *key)
     PyObject *name = NULL;
 
     if (key != NULL && PyUnicode_CheckExact(key) && PyUnicode_GET_LENGTH(key) > 0 &&
-        PyUnicode_GET_LENGTH(key) <= KEY_MOST)
+        PyUnicode_GET_LENGTH(key) <= MAX_KEY)
         name = PyUnicode_Concat(prefix, key);
     if (name != NULL && PyUnicode_AsUTF8AndSize(name, &(Py_ssize_t){0}) == NULL)
         Py_CLEAR(name);
@@ -143,14 +151,12 @@ static PyObject *make_alike(struct module_state *state, PyTypeObject *type, cons
     struct lock *lock = NULL;
 
     Py_INCREF(made); /* finalizers may run below, and make locks too */
-    name = name_of(PyTuple_GET_ITEM(made, 2), call->key);
+    name = name_of(PyTuple_GET_ITEM(made, CACHED_PREFIX), call->key);
     if (name != NULL)
         lock = (struct lock *)type->tp_alloc(type, 0);
     if (lock != NULL) {
-        SHARED(lock);
         lock->state = state;
-        lock->settings = Py_NewRef(PyTuple_GET_ITEM(made, 0));
-        lock->shown = Py_NewRef(PyTuple_GET_ITEM(made, 1));
+        lock->options = Py_NewRef(PyTuple_GET_ITEM(made, CACHED_OPTIONS));
         lock->name = Py_NewRef(name);
         lock->redis = Py_NewRef(call->redis);
         lock->carry = Py_NewRef(call->carry == NULL ? Py_None : call->carry);
@@ -202,12 +208,13 @@ static PyObject *make(PyObject *type, PyObject *const *args, size_t nargsf, PyOb
         if (lock != NULL && readable && made == NULL && keep(state, &call, (struct lock *)lock) < 0)
             Py_CLEAR(lock);
     }
+    Py_XDECREF(call.execute);
     Py_XDECREF(call.pool);
     Py_XDECREF(call.connection_class);
     return lock;
 }
 
-PyObject *lock_make_fast(PyObject *module, PyObject *type)
+PyObject *lock_cache_constructor(PyObject *module, PyObject *type)
 {
     struct module_state *state = PyModule_GetState(module);
     PyObject *init = PyObject_GetAttr(type, state->str_init);
@@ -217,5 +224,5 @@ PyObject *lock_make_fast(PyObject *module, PyObject *type)
     if (result < 0)
         return NULL;
     ((PyTypeObject *)type)->tp_vectorcall = make;
-    return Py_NewRef(type);
+    Py_RETURN_NONE;
 }

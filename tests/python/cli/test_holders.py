@@ -123,7 +123,7 @@ def hanging(any_server: Server, key: str) -> Iterator[Any]:
     program = start(
         "import sys, redis; from aioredlock_c.sync import Lock\n"
         "with Lock(redis.Redis(port=int(sys.argv[1])), sys.argv[2], timeout=60, renew=True) as lock:\n"
-        "    print(lock._held.uuid(), flush=True); input()",
+        "    print(lock.local.token.decode(), flush=True); input()",
         any_server.port,
         key,
         flags=(),

@@ -83,7 +83,7 @@ def test_releases_end_when_the_key_has_expired(run, own_server):
     async def main(client):
         lock = Lock(client, "job", timeout=0.5)
         await lock.acquire()
-        session = lock._session
+        session = lock._arl_hold.session
         await client.config_set("min-replicas-to-write", 1)
         await lock.release()
         await aeventually(session._is_idle)

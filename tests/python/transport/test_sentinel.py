@@ -214,7 +214,7 @@ def test_a_planned_failover(watched: Watched) -> None:
             await asyncio.sleep(0.1)
             for replica in replicas:
                 assert replica.admin().delete("missed")
-            former = kept._session.route.address
+            former = kept._arl_hold.session.route.address
             workers = await asyncio.to_thread(Workers, watched)
             with Switches(watched) as switches:
                 await asyncio.to_thread(watched.failover)
@@ -223,7 +223,7 @@ def test_a_planned_failover(watched: Watched) -> None:
                 )
                 await released.release()
                 left = kept.remaining()
-                while kept._session.route.address == former or kept.remaining() <= left:
+                while kept._arl_hold.session.route.address == former or kept.remaining() <= left:
                     left = kept.remaining()
                     assert not switches.times or time.monotonic() < min(switches.times) + BELIEF
                     await asyncio.sleep(0.001)
@@ -287,9 +287,9 @@ def test_sentinels_that_announce_nothing(watched: Watched, caplog: pytest.LogCap
     async def main() -> None:
         client = client_of(watched)
         async with Lock(client, "asked") as lock:
-            former = lock._session.route.address
+            former = lock._arl_hold.session.route.address
             await asyncio.to_thread(watched.failover)
-            await aeventually(lambda: lock._session.route.address != former, 3)
+            await aeventually(lambda: lock._arl_hold.session.route.address != former, 3)
         await close_client(client)
 
     def allow(right: str) -> None:
@@ -313,7 +313,7 @@ def test_a_sentinel_that_names_the_former_master(watched: Watched) -> None:
     async def main() -> None:
         client = Sentinel(watched.addresses[:1], socket_timeout=1).master_for(NAME)
         async with Lock(client, "stale") as lock:
-            assert lock._session.route.address == (former.host, watched.master().port)
+            assert lock._arl_hold.session.route.address == (former.host, watched.master().port)
         await close_client(client)
 
     stale.process.send_signal(signal.SIGSTOP)
@@ -358,7 +358,7 @@ def test_the_sentinel_that_announces_a_new_primary_is_asked(any_server: Server, 
         addresses = [(sentinel.host, sentinel.port) for sentinel in (first, second)]
         client = Sentinel(addresses).master_for(NAME)
         async with Lock(client, "announced", raise_on_release_error=False) as lock:
-            session = lock._session
+            session = lock._arl_hold.session
             await aeventually(lambda: len(first.of("SENTINEL")) == 3)  # the dial, and once for each channel
             master = session.route
             master.give_up(master.sentinels[0])  # as a dial does that was cancelled meanwhile

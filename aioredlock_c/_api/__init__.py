@@ -1,0 +1,1 @@
+"""The code that the public lock classes share."""

@@ -1,0 +1,245 @@
+"""The base class of the asyncio locks.
+
+C runs `async with` on its own (src/python/lock_type.c), unless the lock needs Python code: for `on_lost`, an observer,
+a replaced method, a user token or a client that rewrites keys. Then it calls `_arl_enter` and `_arl_exit`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Literal, NoReturn, SupportsIndex, TypeAlias, TypeVar
+
+from .. import _arguments, _core
+from .._arguments import Seconds
+from .._compat.introspection import CoroutineMethod
+from .._events import observe
+from .._options import LockOptions, RedissonOptions, WaitPolicy
+from .._primitives.hold import KeyHold
+from .._primitives.on_lost import BlockCanceller, LoopCallback
+from .._transport.clients import Client
+from .._transport.prefixes import may_rewrite_keys, resolve_key
+from .._transport.queries import Query, key_exists, key_value, send
+from ..exceptions import LockLostError
+from ..owner import owner_in
+from . import holding
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+T = TypeVar("T")
+OnLost: TypeAlias = Callable[[T, LockLostError], object] | Literal["cancel"] | None
+
+
+class _TaskRunner:
+    """The `Runner` of the asyncio form."""
+
+    async def query(self, client: Client, query: Query[T]) -> T:
+        return await send(client, query)
+
+    async def on_loop(self, function: Callable[[], Awaitable[T]]) -> T:
+        return await function()
+
+    async def complete(self, result: object) -> None:
+        if inspect.isawaitable(result):
+            await result
+
+
+TASK_RUNNER = _TaskRunner()
+
+
+async def resolve(client: Client, name: str | bytes, wait: WaitPolicy) -> tuple[str, WaitPolicy]:
+    """Return the key on the server for a client that may rewrite keys, and the policy for the rest of the wait."""
+    clock = asyncio.get_running_loop().time
+    started_at = clock()
+    return await resolve_key(client, name, wait.timeout), wait.after(clock() - started_at)
+
+
+def check_cancellable(on_lost: object, key: str, *, in_block: bool) -> None:
+    """Raise RuntimeError if on_lost="cancel" would have nothing to cancel."""
+    if on_lost != "cancel":
+        return
+    if not in_block:
+        raise RuntimeError(
+            f'lock {key!r}: on_lost="cancel" cancels the body of `async with`; acquire() has none'
+        )
+    if asyncio.current_task() is None:
+        raise RuntimeError(f'lock {key!r}: on_lost="cancel" cancels a task, and none runs')
+
+
+async def release_hold(hold: KeyHold) -> None:
+    """Release a hold and notify its observers."""
+    if hold.observation is not None:
+        hold.observation.release_started()
+    try:
+        await hold.release()
+    finally:
+        holding.report_release(hold)
+
+
+class BaseLock(_core.Lock):
+    """The methods that `Lock` and `Redisson` share. Private names start with `_arl_`, to leave others to subclasses."""
+
+    __slots__ = ()
+    _arl_redis: Client
+    _arl_options: LockOptions | RedissonOptions
+    _arl_on_lost: OnLost[Self]
+    _arl_binary_name: bytes | None = None  # if the name was given as bytes
+
+    if TYPE_CHECKING:
+
+        @property
+        def _arl_hold(self) -> KeyHold: ...
+
+    else:
+        __aenter__ = CoroutineMethod(_core.Lock.__aenter__)
+        __aexit__ = CoroutineMethod(_core.Lock.__aexit__)
+
+    def ensure_held(self, seconds: Seconds | None = None) -> None:
+        """Check that the lock is held, without I/O.
+
+        Args:
+            seconds: For how much longer it must be held, from 0.05 to 1e9. While renewals succeed, two thirds of the
+                lease are always left. Call `extend()` first if you need more.
+
+        Raises:
+            LockLostError: The lock is not held, or its lease ends sooner.
+            TypeError, ValueError: `seconds` is invalid.
+        """
+        holding.ensure_held(self._arl_hold, seconds)
+
+    async def fence(self) -> int:
+        """Return a fencing token greater than every token issued earlier for this lock.
+
+        It costs one round trip through your client. Call it once per hold: a second call returns a greater token.
+
+        Raises:
+            LockLostError: The lock is not held.
+            RedisError: The server is unavailable or returned an error.
+        """
+        return await holding.fence(self._arl_hold, TASK_RUNNER)
+
+    async def release(self) -> None:
+        """Release the lock. It is no longer held when this returns or raises, even if the call is cancelled.
+
+        After 10 s of an outage, this logs a WARNING and returns, and the release continues in the background.
+
+        Raises:
+            LockError: The lock is not held.
+            LockLostError: The lease was lost before the release.
+            RedisError: The server returned an error, or is unavailable beyond the client's timeout and retries.
+        """
+        hold = self._arl_hold
+        await (hold.release() if hold.observation is None else release_hold(hold))
+
+    async def locked(self) -> bool:
+        """Ask the server whether anybody holds the lock.
+
+        Raises:
+            RedisError: The server is unavailable or returned an error.
+        """
+        return await send(self._arl_redis, key_exists(self._arl_binary_name or self._arl_name))
+
+    async def owner(self) -> str | None:
+        """Ask the server who holds the lock.
+
+        Returns:
+            The host, process ID and label, as in "web-3:4711:billing"; the token if the holder has not called
+            `label_locks`; or None if the lock is free.
+
+        Raises:
+            RedisError: The server is unavailable or returned an error.
+        """
+        return owner_in(await send(self._arl_redis, key_value(self._arl_binary_name or self._arl_name)))
+
+    def uuid(self) -> str:
+        """Return the token of the current or the last lease, with which the key's value begins.
+
+        Before the first lease it is a token that no lease will have. A local hand-off passes the token on.
+        """
+        return self._arl_hold.uuid
+
+    def __repr__(self) -> str:
+        name = type(self).__name__
+        try:
+            remaining = self.remaining()
+            state = f"held remaining={remaining:.2f}s" if remaining > 0 else "not held"
+            return f"<{name} key={self._arl_key!r} {state}>"
+        except AttributeError:
+            return f"<{name} not initialized>"
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> NoReturn:
+        raise TypeError(
+            f"cannot copy or pickle {type(self).__name__}: a lease belongs to one object of one process"
+        )
+
+    # ---- the Python path ----
+
+    def _arl_initialize(self, redis: Client, on_lost: OnLost[Self]) -> None:
+        """Do the common part of `__init__`, after the other arguments have been validated."""
+        _arguments.check_on_lost(on_lost, threaded=False)
+        self._arl_require_unused()
+        self._arl_on_lost = on_lost
+        if on_lost is not None or may_rewrite_keys(redis):
+            self._arl_customized = True
+
+    async def _arl_acquire(self, wait: WaitPolicy, *, in_block: bool) -> bool:
+        client, name, options = self._arl_redis, self._arl_name, self._arl_options
+        check_cancellable(self._arl_on_lost, self._arl_key, in_block=in_block)
+        observation = observe(self, client, self._arl_key, threaded=False)
+        try:
+            server_key = name
+            if self._arl_customized and may_rewrite_keys(client):
+                server_key, wait = await resolve(client, self._arl_binary_name or name, wait)
+            pending = KeyHold(client, name, server_key, options, asyncio.current_task())
+            hold = await self._arl_acquire_hold(pending, wait)
+        except BaseException as error:
+            if observation is not None:
+                observation.wait_failed(error)
+            raise
+        if hold is not None:
+            self._arl_watch_for_loss(hold)
+        if observation is not None:
+            holding.report_wait(observation, hold)
+        return hold is not None
+
+    def _arl_watch_for_loss(self: Self, hold: KeyHold) -> None:
+        if callable(self._arl_on_lost):
+            holding.set_on_lost(hold, LoopCallback(self._arl_on_lost, self))
+        elif self._arl_on_lost == "cancel" and (task := asyncio.current_task()) is not None:
+            holding.set_on_lost(hold, BlockCanceller(task))
+
+    def _arl_acquire_for_block(self) -> Awaitable[bool]:
+        return self._arl_acquire(self._arl_options.resolve_wait(), in_block=True)
+
+    def _arl_release_for_block(self, hold: KeyHold) -> Awaitable[None]:
+        return release_hold(hold)
+
+    # ---- called by C ----
+
+    def _arl_has_overrides(self) -> bool:
+        """Return whether a method that `async with` must call is replaced."""
+        return False
+
+    async def _arl_enter(self) -> Self | None:
+        if not await self._arl_acquire_for_block():
+            self._arl_enter_failed()
+            return None
+        self._arl_hold.in_block = True
+        return self
+
+    def _arl_enter_failed(self) -> None:
+        raise holding.not_acquired_error(self._arl_redis, self._arl_key)
+
+    async def _arl_exit(self, hold: KeyHold, raised: object) -> None:
+        cancelled_by_loss = isinstance(hold.on_lost, BlockCanceller) and hold.on_lost.withdraw(raised)
+        try:
+            await self._arl_release_for_block(hold)
+        except Exception as error:
+            holding.handle_exit_error(hold, self._arl_options, error, raised, cancelled_by_loss)
+        finally:
+            hold.in_block = False  # only now, so that release() finds this hold and not a successor's
+
+    def _arl_exit_failed(self, hold: KeyHold, error: Exception, raised: object) -> None:
+        holding.handle_exit_error(hold, self._arl_options, error, raised)

@@ -1,0 +1,110 @@
+"""What every lock does with a hold, in both forms: start it, check it, fence it and end its `with` block."""
+
+from __future__ import annotations
+
+from .. import _arguments
+from .._arguments import Seconds
+from .._events import Observation
+from .._log import log, printable
+from .._options import LockOptions, RedissonOptions
+from .._primitives.hold import KeyHold, ReleaseOutcome
+from .._primitives.on_lost import BlockCanceller
+from .._primitives.protocols import LossCallback
+from .._transport.queries import fencing_token
+from ..exceptions import LockError, LockLostError, LockNotAcquiredError, lock_error
+from .runner import Runner
+
+_AFTER_THE_BLOCK = " (the body has ended)"
+
+
+def not_acquired_error(client: object, key: str) -> LockNotAcquiredError:
+    """Create the error of a `with` statement whose wait has ended."""
+    return lock_error(LockNotAcquiredError, client, key, "was not acquired: somebody else has it")
+
+
+def set_on_lost(hold: KeyHold, callback: LossCallback) -> None:
+    """Report a loss to `callback` instead of the log."""
+    hold.on_lost = callback
+    hold.add_loss_callback(callback)
+
+
+def report_wait(observation: Observation, hold: KeyHold | None) -> None:
+    """Report a wait that has ended without an exception, and go on observing the hold."""
+    observation.wait_ended("given up" if hold is None else "acquired")
+    if hold is not None:
+        hold.observation = observation
+        hold.add_loss_callback(observation.lost)
+
+
+def report_release(hold: KeyHold) -> None:
+    """Report to the hold's observers how its release has ended."""
+    if hold.observation is not None and not hold.open:
+        confirmed = hold.release_outcome is ReleaseOutcome.RELEASED
+        hold.observation.hold_ended(hold.reason or ("released" if confirmed else "unconfirmed"))
+
+
+def ensure_held(hold: KeyHold, seconds: Seconds | None = None) -> None:
+    """Implement `ensure_held()`."""
+    required = 0.0 if seconds is None else _arguments.ttl("seconds", seconds)
+    remaining = hold.remaining()
+    if remaining <= 0:
+        raise hold.loss_error()
+    if remaining < required:
+        text = f"has {remaining:.3f} s of its lease left, {required:.3f} s are required"
+        raise lock_error(LockLostError, hold.redis, hold.key, text)
+
+
+async def fence(hold: KeyHold, runner: Runner) -> int:
+    """Implement `fence()`."""
+    session = hold.session
+    ensure_held(hold)
+    cluster = session is not None and session.route.is_cluster
+    token = await runner.query(hold.redis, fencing_token(hold.name, hold.server_key, hold.uuid, cluster))
+    if token is None:
+        await runner.on_loop(hold.verify)  # reports the loss and raises with its reason
+        raise lock_error(
+            LockLostError, hold.redis, hold.key, "is not held on the server that its client asks"
+        )
+    ensure_held(hold)  # after a local hand-off, the UUID and so the fencing token belong to the next holder
+    return token
+
+
+def handle_exit_error(
+    hold: KeyHold,
+    options: LockOptions | RedissonOptions,
+    error: Exception,
+    raised: object,
+    cancelled_by_loss: bool = False,
+) -> None:
+    """Raise or log the error of the release at the end of a `with` block.
+
+    Args:
+        hold: The block's hold.
+        options: The lock's current options.
+        error: What the release raised.
+        raised: The exception of the block, or None. It takes precedence over `error`.
+        cancelled_by_loss: `raised` is only the cancellation by on_lost="cancel".
+    """
+    if cancelled_by_loss:
+        raise error from raised if isinstance(raised, BaseException) else None
+    not_held = isinstance(error, LockError) and hold.release_outcome is ReleaseOutcome.NOT_HELD
+    cancels = isinstance(hold.on_lost, BlockCanceller) and hold.reason is not None
+    if raised is None and (
+        (cancels or options.raise_on_loss) if not_held else options.raise_on_release_error
+    ):
+        raise _marked(error, hold.key)
+    if not not_held:
+        log.warning("lock %r could not be released: %s", hold.key, printable(error))
+    elif hold.reason is not None:
+        if cancels or hold.on_lost is None:
+            hold.log_loss()
+    elif hold.acquired and not hold.reported:
+        log.warning("lock %r was no longer held at the end of the async with block", hold.key)
+
+
+def _marked(error: Exception, key: str) -> Exception:
+    """Tell code that retries that the block has run. An exception of the application's own stays unchanged."""
+    text = str(error)
+    if (isinstance(error, LockError) or text.startswith(f"lock {key!r}")) and _AFTER_THE_BLOCK not in text:
+        error.args = (text + _AFTER_THE_BLOCK, *error.args[1:])
+    return error

@@ -1,0 +1,337 @@
+"""The interface of redis-py's lock, for both forms: assignable attributes, user tokens and replaceable methods.
+
+A lock is held in one of two ways. Normally the engine has a hold, and `local.token` is its value. If the application
+supplies the token, there is no hold, and redis-py's own `do_*` methods and scripts work on the key.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import functools
+import math
+import time
+import uuid
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, TypeVar, overload
+
+from .. import _arguments
+from .._arguments import LockName, Seconds
+from .._options import LockOptions, WaitLimit, WaitPolicy, lock_options
+from .._primitives.hold import KeyHold
+from .._transport.clients import Client
+from .._transport.detect import effective_client, encoding_of, pools_of
+from .._transport.queries import key_value
+from ..exceptions import LockError, LockNotOwnedError, lock_error
+from . import holding
+from .runner import Runner
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+T = TypeVar("T")
+GivenT = TypeVar("GivenT")
+
+# What a subclass, an assignment or a mock can replace, by the step that it changes.
+RELEASE_SCRIPT = ("lua_release", "LUA_RELEASE_SCRIPT")
+RELEASE_STEPS = ("do_release", *RELEASE_SCRIPT)
+EXTEND_STEPS = ("do_extend", "lua_extend", "LUA_EXTEND_SCRIPT")
+REACQUIRE_STEPS = ("do_reacquire", "lua_reacquire", "LUA_REACQUIRE_SCRIPT")
+BLOCK_STEPS = ("acquire", "do_acquire", "release", *RELEASE_STEPS)
+
+
+def original_members(lock_class: type) -> dict[str, object]:
+    """Record the replaceable members of a class, before the application can patch it."""
+    return {name: getattr(lock_class, name) for name in (*BLOCK_STEPS, *EXTEND_STEPS, *REACQUIRE_STEPS)}
+
+
+class Local(Protocol):
+    """redis-py's `lock.local`."""
+
+    token: bytes | None
+
+
+class Computed(Generic[T]):
+    """An attribute that is computed on every access, unless the application has assigned it."""
+
+    def __init__(self, compute: Callable[[RedisPyInterface], T]) -> None:
+        self._compute = compute
+
+    @overload
+    def __get__(self, lock: None, owner: type | None = None) -> Self: ...
+    @overload
+    def __get__(self, lock: RedisPyInterface, owner: type | None = None) -> T: ...
+    def __get__(self, lock: RedisPyInterface | None, owner: type | None = None) -> T | Self:
+        return self if lock is None else self._compute(lock)
+
+
+class Argument(Generic[T, GivenT]):
+    """A constructor argument as an attribute. An assignment is validated, and applies from the next call on."""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    @overload
+    def __get__(self, lock: None, owner: type | None = None) -> Self: ...
+    @overload
+    def __get__(self, lock: RedisPyInterface, owner: type | None = None) -> T: ...
+    def __get__(self, lock: RedisPyInterface | None, owner: type | None = None) -> object:
+        return self if lock is None else lock._arl_argument(self._name)
+
+    def __set__(self, lock: RedisPyInterface, value: GivenT) -> None:
+        previous = getattr(lock, self._name, None)
+        lock._arl_assign(self._name, value)
+        lock._arl_previous = {**lock._arl_previous, self._name: previous}
+
+    def __delete__(self, lock: RedisPyInterface) -> None:
+        """Undo the last assignment, which is what `mock.patch.object` expects of a class-level attribute."""
+        if self._name not in lock._arl_previous:
+            raise AttributeError(f"{self._name} cannot be deleted")
+        lock._arl_assign(self._name, lock._arl_previous[self._name])
+
+
+def _script(source: str) -> Computed[object]:
+    """redis-py caches its scripts on the class, which keeps the first client alive and makes it everybody's default."""
+    return Computed(lambda lock: lock.redis.register_script(getattr(lock, source)))
+
+
+class RedisPyInterface:
+    """The base of both `Lock` classes. Private names start with `_arl_`, to leave others to subclasses."""
+
+    # Applications send commands through `lock.redis`, and the supported clients have no common type for those.
+    redis = Argument[Any, Client]()
+    name = Argument[str, LockName]()
+    timeout = Argument[float | None, Seconds | None]()
+    sleep = Argument[float, Seconds]()
+    blocking = Argument[bool, bool]()
+    blocking_timeout = Argument[float | None, Seconds | None]()
+    thread_local = Argument[bool, bool]()
+    raise_on_release_error = Argument[bool, bool]()
+
+    _arl_threaded: ClassVar[bool]
+    _arl_redis: Client
+    _arl_name: str  # a binary name is decoded with "surrogateescape"
+    _arl_options: LockOptions
+    _arl_binary_name: bytes | None = None
+    _arl_shown_name: object = None  # the value of `name`, if that is not `_arl_name`
+    _arl_early: Mapping[str, object] = {}  # assigned by a subclass before it calls __init__
+    _arl_previous: Mapping[str, object] = {}
+
+    if TYPE_CHECKING:  # provided by each form
+        local: Local
+
+        @property
+        def _arl_hold(self) -> KeyHold: ...
+        def _arl_configure(self, redis: Client, name: str, options: LockOptions, /) -> None: ...
+        def _arl_originals(self) -> Mapping[str, object]: ...
+        def _arl_clear_token(self, token: object) -> None: ...
+        def do_release(self, expected_token: bytes) -> object: ...
+        def do_extend(self, additional_time: float, replace_ttl: bool) -> object: ...
+        def do_reacquire(self) -> object: ...
+
+    else:
+        lua_release = _script("LUA_RELEASE_SCRIPT")
+        lua_extend = _script("LUA_EXTEND_SCRIPT")
+        lua_reacquire = _script("LUA_REACQUIRE_SCRIPT")
+
+    def _arl_set_arguments(self, redis: Client, name: object, options: LockOptions) -> None:
+        """Validate the client and the name, and store all three. After an error, nothing has changed."""
+        pools_of(redis, self._arl_threaded)
+        checked = _arguments.lock_name(name)
+        if isinstance(checked, str):
+            text, binary, is_text = checked, None, True
+        else:
+            encoding = encoding_of(effective_client(redis))
+            text, binary = checked.decode(encoding, "surrogateescape"), checked
+            is_text = text == checked.decode(encoding, "replace")
+        self._arl_configure(redis, text, options)
+        # The asyncio form shows a name as text where possible, and the synchronous form as it was given.
+        shown = None if name is text or (is_text and not self._arl_threaded) else name
+        if binary is not self._arl_binary_name or shown is not self._arl_shown_name:
+            self._arl_binary_name, self._arl_shown_name = binary, shown
+
+    def _arl_argument(self, argument: str) -> object:
+        if not hasattr(self, "_arl_options"):
+            if argument in self._arl_early:
+                return self._arl_early[argument]
+            raise AttributeError(f"{argument} is not set: {type(self).__name__}.__init__ was not called")
+        if argument == "redis":
+            return self._arl_redis
+        if argument == "name":
+            return self._arl_name if self._arl_shown_name is None else self._arl_shown_name
+        return getattr(self._arl_options, argument)
+
+    def _arl_assign(self, argument: str, value: object) -> None:
+        if not hasattr(self, "_arl_options"):
+            self._arl_early = {**self._arl_early, argument: value}
+            return
+        arguments = dataclasses.asdict(self._arl_options)
+        arguments |= {"redis": self._arl_redis, "name": self._arl_binary_name or self._arl_argument("name")}
+        arguments[argument] = value
+        self._arl_set_arguments(arguments.pop("redis"), arguments.pop("name"), lock_options(**arguments))
+
+    def _arl_replaces(self, *names: str) -> bool:
+        """Return whether a subclass, an assignment or a mock has replaced any of these members."""
+        assigned, lock_class, originals = self.__dict__, type(self), self._arl_originals()
+        for name in names:
+            if name in assigned:  # monkeypatch restores a method by assigning the bound original
+                if getattr(assigned[name], "__func__", assigned[name]) is not originals[name]:
+                    return True
+            elif getattr(lock_class, name) is not originals[name]:
+                return True
+        return False
+
+
+# ---- tokens ----
+
+
+def encode_token(lock: RedisPyInterface, token: object) -> bytes:
+    """Encode a token as the client would. None becomes a random token in redis-py's format."""
+    if token is None:
+        return uuid.uuid4().hex.encode()
+    client = lock.redis
+    source = client if hasattr(client, "get_encoder") else client.connection_pool
+    if not hasattr(source, "get_encoder"):
+        raise TypeError(
+            f"token and do_acquire need a redis-py or valkey-py client, not {type(client).__name__}"
+        )
+    return bytes(source.get_encoder().encode(token))
+
+
+def current_token(lock: RedisPyInterface) -> bytes | None:
+    """Return `local.token`, which a thread that has never acquired does not have."""
+    return getattr(lock.local, "token", None)
+
+
+def hold_with(lock: RedisPyInterface, token: str | bytes | None) -> KeyHold | None:
+    """Return the caller's unreleased hold if it has this token. It may be lost."""
+    hold = lock._arl_hold
+    if isinstance(token, str):
+        token = token.encode(errors="replace")
+    return hold if hold.open and hold.value == token else None
+
+
+def _required_token(lock: RedisPyInterface) -> bytes:
+    token = current_token(lock)
+    if token is None:
+        raise lock_error(LockError, lock._arl_redis, lock._arl_name, "is not held")
+    return token
+
+
+class Polling:
+    """The schedule of an acquire with a user token, which cannot join the queue."""
+
+    def __init__(self, options: LockOptions, wait: WaitPolicy, sleep: Seconds | None) -> None:
+        self.interval = options.sleep if sleep is None else _arguments.finite_seconds("sleep", sleep)
+        self._deadline = -math.inf if wait.limit is WaitLimit.ONE_ATTEMPT else time.monotonic() + wait.timeout
+
+    def has_time(self) -> bool:
+        """Return whether another attempt, one interval from now, is within the timeout."""
+        return time.monotonic() + self.interval <= self._deadline
+
+
+# ---- the methods ----
+
+
+async def owned(lock: RedisPyInterface, runner: Runner) -> bool:
+    """Implement `owned()`."""
+    token = current_token(lock)
+    hold = hold_with(lock, token)
+    client, name = lock._arl_redis, lock._arl_binary_name or lock._arl_name
+    if hold is not None and (hold.redis is not client or hold.name != lock._arl_name):  # assigned since
+        client, name = hold.redis, hold.name
+    value = await runner.query(client, key_value(name))
+    if hold is None:
+        return token is not None and value == token
+    if value != hold.value and hold.remaining() > 0:
+        with contextlib.suppress(LockError, RuntimeError):  # the latter: it is held on another event loop
+            await runner.on_loop(hold.verify)  # reports the loss now
+    return value == hold.value and hold.remaining() > 0
+
+
+async def release_by_token(lock: RedisPyInterface, runner: Runner) -> None:
+    """Implement `release()` through `do_release`, for a user token or a replaced step."""
+    token = _required_token(lock)
+    hold = hold_with(lock, token)
+    try:
+        await runner.complete(lock.do_release(token))
+    except LockNotOwnedError:
+        _finish_release(lock, token, hold)
+        raise
+    _finish_release(lock, token, hold)
+
+
+def _finish_release(lock: RedisPyInterface, token: bytes, hold: KeyHold | None) -> None:
+    if hold is None or hold.open:  # else our own do_release has run, and the object may have its next holder
+        lock._arl_clear_token(token)
+        if hold is not None:
+            hold.detach()
+            holding.report_release(hold)
+
+
+async def release_by_script(hold: KeyHold, runner: Runner, run_script: Callable[[], object]) -> None:
+    """Release a hold with the application's own `lua_release`."""
+    hold.open = False  # stop trusting the lease before the key is deleted
+    try:
+        await runner.complete(run_script())
+    except LockNotOwnedError:
+        if hold.reason is not None:
+            raise hold.loss_error() from None
+        raise
+    finally:
+        hold.detach()
+        holding.report_release(hold)
+
+
+async def extend(lock: RedisPyInterface, runner: Runner, additional_time: Seconds, replace_ttl: bool) -> None:
+    """Implement `extend()`."""
+    seconds = _arguments.seconds("additional_time", additional_time, -math.inf)
+    step = functools.partial(lock.do_extend, seconds, replace_ttl)
+    await _change_ttl(lock, runner, step, EXTEND_STEPS, seconds, add=not replace_ttl)
+
+
+async def reacquire(lock: RedisPyInterface, runner: Runner) -> None:
+    """Implement `reacquire()`."""
+    await _change_ttl(
+        lock, runner, lock.do_reacquire, REACQUIRE_STEPS, lock._arl_options.timeout or 0, add=False
+    )
+
+
+async def _change_ttl(
+    lock: RedisPyInterface,
+    runner: Runner,
+    step: Callable[[], object],
+    members: tuple[str, ...],
+    seconds: float,
+    *,
+    add: bool,
+) -> None:
+    """Let the engine extend the hold. Run redis-py's `step` instead if there is none, or if `members` are replaced."""
+    hold = hold_with(lock, _required_token(lock))
+    if lock._arl_options.timeout is None:
+        if hold is None:
+            raise lock_error(
+                LockError, lock._arl_redis, lock._arl_name, "has no timeout, so it cannot be extended"
+            )
+        await runner.on_loop(hold.verify)  # it is renewed anyway
+    elif hold is None or lock._arl_replaces(*members):
+        await change_ttl_by_script(lock, runner, step)
+    else:
+        _arguments.ttl("additional_time", max(seconds + (hold.remaining() if add else 0), _arguments.MIN_TTL))
+        await runner.on_loop(functools.partial(hold.extend, seconds, add=add))
+
+
+async def change_ttl_by_script(
+    lock: RedisPyInterface, runner: Runner, run_script: Callable[[], object]
+) -> None:
+    """Run code that changes the key's TTL, and make the lease follow: the key may now expire sooner."""
+    hold = hold_with(lock, current_token(lock))
+    if hold is None:
+        return await runner.complete(run_script())
+    holding.ensure_held(hold)
+    try:
+        await runner.complete(run_script())
+    except Exception:  # the script may have run nevertheless
+        await runner.on_loop(hold.verify)
+        raise
+    await runner.on_loop(hold.verify)

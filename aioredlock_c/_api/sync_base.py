@@ -1,0 +1,64 @@
+"""What the synchronous classes share: blocking I/O for the common methods, and calls of the I/O thread."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import TypeVar
+
+from .._core import _monotonic
+from .._options import WaitPolicy
+from .._portal.call import call
+from .._primitives.hold import KeyHold
+from .._transport.clients import Client
+from .._transport.prefixes import resolve_key_sync
+from .._transport.queries import Query, can_send_sync, send, send_sync
+from . import holding
+
+T = TypeVar("T")
+
+
+def query(client: Client, request: Query[T]) -> T:
+    """Send a query on the calling thread, or on the I/O thread if the client needs an event loop."""
+    return send_sync(client, request) if can_send_sync(client) else call(send, client, request)
+
+
+class _ThreadRunner:
+    """The `Runner` of the synchronous form. Use it with `run_inline`."""
+
+    async def query(self, client: Client, request: Query[T], /) -> T:
+        return query(client, request)
+
+    async def on_loop(self, function: Callable[[], Awaitable[T]]) -> T:
+        return call(function)
+
+    async def complete(self, result: object) -> None:
+        pass
+
+
+THREAD_RUNNER = _ThreadRunner()
+
+
+def run_inline(method: Coroutine[object, None, T]) -> T:
+    """Run a coroutine that waits only through THREAD_RUNNER, and so never suspends."""
+    try:
+        method.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    raise AssertionError("a method that both forms share has bypassed its runner")
+
+
+def resolve(client: Client, name: str | bytes, wait: WaitPolicy) -> tuple[str, WaitPolicy]:
+    """Return the key on the server for a client that may rewrite keys, and the policy for the rest of the wait."""
+    started_at = _monotonic()
+    return resolve_key_sync(client, name, wait.timeout), wait.after(_monotonic() - started_at)
+
+
+def release_hold(hold: KeyHold) -> None:
+    """Release a hold and notify its observers on the calling thread."""
+    if hold.observation is not None:
+        hold.observation.release_started()
+    try:
+        call(hold.release)
+    finally:
+        holding.report_release(hold)

@@ -1,0 +1,178 @@
+"""Validate single arguments. Every function raises TypeError or ValueError with the argument's name."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import math
+import operator
+import sys
+import uuid
+from collections.abc import Iterable
+from datetime import timedelta
+from typing import NoReturn, SupportsFloat, SupportsIndex, TypeAlias
+
+Seconds: TypeAlias = SupportsFloat | SupportsIndex | timedelta
+LockName: TypeAlias = str | bytes | memoryview
+
+MAX_NAME_BYTES = 64 * 1024  # of a Lock or a Semaphore
+MAX_KEY_BYTES = 2048  # of a Redisson
+MAX_PREFIX_BYTES = 512
+MIN_TTL, MAX_TTL = 0.05, 1e9  # seconds
+
+# The names that other libraries use for an argument, and its names in Redisson and in the other classes.
+_SYNONYMS = {
+    ("key", "name", "lock_name"): ("key", "name"),
+    ("ex", "timeout", "ttl", "expire", "expiry", "lease_time"): ("ex", "timeout"),
+    ("wait", "wait_time", "max_wait", "acquire_timeout"): ("blocking_timeout", "blocking_timeout"),
+    ("sleep", "sleeptime_l", "sleeptime_h", "retry_delay"): ("sleeptime_l and sleeptime_h", "sleep"),
+    ("retry_count", "retry_times", "retries"): ("retry_count", "blocking_timeout"),
+}
+
+
+def reject_unknown(class_name: str, keywords: Iterable[str]) -> None:
+    """Reject unexpected keyword arguments, and suggest the right name where there is one."""
+    for keyword in keywords:
+        text = f"{class_name}() got an unexpected keyword argument {keyword!r}"
+        for synonyms, (in_redisson, elsewhere) in _SYNONYMS.items():
+            if keyword in synonyms:
+                text += f"; here it is called {in_redisson if class_name == 'Redisson' else elsewhere}"
+        raise TypeError(text)
+
+
+def _reject(argument: str, rule: str, value: object) -> NoReturn:
+    try:
+        shown = f", not {value!r:.200}"
+    except Exception:  # for example an int with too many digits
+        shown = ""
+    raise ValueError(f"{argument} must {rule}{shown}")
+
+
+def seconds(
+    argument: str, value: Seconds, minimum: float = 0, expected: str = "a number of seconds"
+) -> float:
+    """Return a duration of at least `minimum` seconds, which may be infinite."""
+    if isinstance(value, timedelta):
+        number = value.total_seconds()
+    elif isinstance(value, bool) or not (hasattr(value, "__float__") or hasattr(value, "__index__")):
+        raise TypeError(f"{argument} must be {expected}, not {type(value).__name__}")
+    else:
+        try:
+            number = float(value)
+        except OverflowError:
+            number = math.inf if operator.gt(value, 0) else -math.inf  # type: ignore[arg-type]
+    if not number >= minimum:
+        _reject(argument, "be a number of seconds" + (f" >= {minimum}" if minimum > -math.inf else ""), value)
+    return number
+
+
+def finite_seconds(argument: str, value: Seconds) -> float:
+    """Return a finite duration that is not negative."""
+    number = seconds(argument, value)
+    if number == math.inf:
+        _reject(argument, "be a finite number of seconds >= 0", value)
+    return number
+
+
+def wait_timeout(
+    value: Seconds | None, minimum: float = 0, argument: str = "blocking_timeout"
+) -> float | None:
+    """Return a duration, or None if none was given."""
+    return None if value is None else seconds(argument, value, minimum, "None or a number of seconds")
+
+
+def ttl(argument: str, value: Seconds) -> float:
+    """Return the duration of a lease."""
+    number = seconds(argument, value)
+    if not MIN_TTL <= number <= MAX_TTL:
+        _reject(argument, "be from 0.05 to 1e9 seconds", value)
+    return number
+
+
+def attempts(argument: str, value: SupportsIndex | None) -> int | None:
+    """Return a number of attempts, or None for no limit."""
+    if value is None:
+        return None
+    if isinstance(value, bool) or not hasattr(value, "__index__"):
+        raise TypeError(f"{argument} must be an int or None, not {type(value).__name__}")
+    number = operator.index(value)
+    if number < 0:
+        raise ValueError(f"{argument} must not be negative")
+    return min(number, 2**63 - 1)
+
+
+def permit_count(value: SupportsIndex) -> int:
+    """Return the `limit` of a semaphore."""
+    if isinstance(value, bool) or not hasattr(value, "__index__"):
+        raise TypeError(f"limit must be an int, not {type(value).__name__}")
+    if operator.index(value) < 1:
+        raise ValueError(f"limit must be at least 1, not {value}")
+    return operator.index(value)
+
+
+def check_callback(argument: str, value: object, *, awaited: bool = False) -> None:
+    """Reject a callback whose code would never run. `awaited` says whether its coroutine would be."""
+    if not callable(value):
+        raise TypeError(f"{argument} must be callable, not {type(value).__name__}")
+    while isinstance(value, functools.partial):
+        value = value.func
+    for function in value, type(value).__call__:
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"{argument} must not be a generator function: nothing would iterate over it")
+        if not awaited and inspect.iscoroutinefunction(function):
+            raise TypeError(
+                f"{argument} must not be an `async def` function: nothing would await it. "
+                "Pass a plain function that schedules the coroutine on your event loop"
+            )
+
+
+def check_on_lost(value: object, *, threaded: bool) -> None:
+    """Check `on_lost`. `threaded` is true for the classes of aioredlock_c.sync."""
+    if value is None:
+        return
+    if callable(value):
+        check_callback("on_lost", value, awaited=not threaded)
+    elif threaded:
+        raise TypeError(f"on_lost must be a callable or None, not {value!r:.200}")
+    elif not isinstance(value, str):
+        raise TypeError(f'on_lost must be a callable, "cancel" or None, not {type(value).__name__}')
+    elif value != "cancel":
+        _reject("on_lost", 'be a callable, "cancel" or None', value)
+    elif sys.version_info < (3, 11):
+        raise ValueError('on_lost="cancel" needs Python 3.11 or later')
+
+
+def key_text(argument: str, value: object, max_bytes: int = MAX_NAME_BYTES) -> str:
+    """Return a str, an int or a UUID as format() writes it."""
+    if isinstance(value, (bytes, bytearray)):
+        raise TypeError(f"{argument} must be text, not bytes: decode it, as in {argument}=name.decode()")
+    if not isinstance(value, (str, int, uuid.UUID)) or isinstance(value, bool):
+        raise TypeError(f"{argument} must be a str, an int or a uuid.UUID, not {type(value).__name__}")
+    try:
+        text = format(value)
+        length = len(text.encode())
+    except ValueError:  # an int with too many digits, or lone surrogates
+        raise ValueError(f"{argument} cannot be written as UTF-8 of at most {max_bytes} bytes") from None
+    if not 1 <= length <= max_bytes:
+        raise ValueError(f"{argument} must be 1 to {max_bytes} bytes long as UTF-8, not {length}")
+    return text
+
+
+def lock_name(value: object) -> str | bytes:
+    """Return the name of a Lock as plain text or bytes."""
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        name = bytes(value)
+        if not 1 <= len(name) <= MAX_NAME_BYTES:
+            raise ValueError(f"name must be 1 to {MAX_NAME_BYTES} bytes long, not {len(name)}")
+        return name
+    # redis-py sends the value of a str Enum, which format() does not return.
+    return key_text("name", str.__str__(value) if isinstance(value, str) else value)
+
+
+def key_prefix(value: object) -> str:
+    """Return the `prefix` of a Redisson."""
+    if not isinstance(value, str):
+        raise TypeError(f"prefix must be a str, not {type(value).__name__}")
+    if len(value.encode(errors="replace")) > MAX_PREFIX_BYTES or not value.isprintable():
+        _reject("prefix", f"be printable text of at most {MAX_PREFIX_BYTES} bytes", value)
+    return value

@@ -1,0 +1,125 @@
+"""The observers that `watch_locks` registers, and the events of one acquisition."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Literal, NamedTuple
+
+from . import _core
+from ._background.callbacks import run_later
+from ._compat.asyncio import report
+from ._log import log
+from .exceptions import LockLostError
+
+_CALLBACK_FAILED = "a callback of watch_locks failed"
+
+
+class LockEvent(NamedTuple):
+    """The end of a wait or of a hold, as `watch_locks` reports it.
+
+    Attributes:
+        key: The key of the lock, or the name of the semaphore.
+        phase: "wait" or "hold".
+        outcome: For a wait: "acquired", "given up" (somebody else held it), "cancelled", or "failed" (with an error).
+            For a hold: "released", "unconfirmed" (released without a reply), or the `reason` of a LockLostError.
+        seconds: The duration of the phase.
+    """
+
+    key: str
+    phase: Literal["wait", "hold"]
+    outcome: str
+    seconds: float
+
+
+@dataclass(frozen=True, eq=False)
+class Observer:
+    """A callback, and a test of which locks it observes. The test gets the lock and its client."""
+
+    callback: Callable[[LockEvent], object]
+    matches: Callable[[object, object], bool]
+
+
+_observers: dict[Observer, None] = {}  # an ordered set
+# A synchronous lock that a callback takes causes no events, since they would recurse without end.
+_inside_callback = contextvars.ContextVar("aioredlock_c inside an observer", default=False)
+
+
+def add_observer(observer: Observer) -> None:
+    """Report the acquisitions that start from now on."""
+    _observers[observer] = None
+    _core.set_observed(True)
+
+
+def remove_observer(observer: Observer) -> None:
+    """Stop reporting to the observer, even about current holds. Idempotent."""
+    _observers.pop(observer, None)
+    if not _observers:
+        _core.set_observed(False)
+    if _observers:  # another thread may have added one meanwhile
+        _core.set_observed(True)
+
+
+def observe(lock: object, client: object, key: str, *, threaded: bool) -> Observation | None:
+    """Start timing an acquire, or return None if no observer matches. `threaded`: the lock is synchronous."""
+    if not _observers or (threaded and _inside_callback.get()):
+        return None
+    observers = [observer for observer in _observers.copy() if observer.matches(lock, client)]
+    return Observation(observers, key, threaded) if observers else None
+
+
+class Observation:
+    """Times one wait and the hold that follows it. Callbacks run in a copy of the acquiring context."""
+
+    def __init__(self, observers: list[Observer], key: str, threaded: bool) -> None:
+        self._observers, self._key, self._threaded = observers, key, threaded
+        self._context = contextvars.copy_context()
+        if threaded:
+            self._context.run(_inside_callback.set, True)
+        self._started_at = time.monotonic()
+        self._released_at: float | None = None
+        self._unreported = [True]  # pop() decides atomically between a loss and a release on another thread
+
+    def wait_ended(self, outcome: str) -> None:
+        """Report the wait, and start timing the hold."""
+        started_at, self._started_at = self._started_at, time.monotonic()
+        self._emit(LockEvent(self._key, "wait", outcome, self._started_at - started_at))
+
+    def wait_failed(self, error: BaseException) -> None:
+        """Report a wait that ended with an exception."""
+        if not isinstance(error, GeneratorExit):  # the garbage collector is closing an abandoned task
+            self.wait_ended("failed" if isinstance(error, Exception) else "cancelled")
+
+    def release_started(self) -> None:
+        """End the hold. The releasing caller reports it, once the outcome is known."""
+        self._released_at = time.monotonic()
+
+    def hold_ended(self, outcome: str, ended_at: float | None = None) -> None:
+        """Report the hold, unless that has happened already."""
+        try:
+            self._unreported.pop()
+        except IndexError:
+            return
+        ended_at = ended_at or self._released_at or time.monotonic()
+        self._emit(LockEvent(self._key, "hold", outcome, ended_at - self._started_at))
+
+    def lost(self, error: LockLostError) -> None:
+        """Report a loss. This is a loss callback, so it must not block the I/O thread."""
+        if not self._threaded:
+            self.hold_ended(str(error.reason))
+        elif self._released_at is None:
+            run_later(self.hold_ended, str(error.reason), time.monotonic())
+
+    def _emit(self, event: LockEvent) -> None:
+        for observer in self._observers:
+            try:
+                if observer in _observers:
+                    self._context.run(observer.callback, event)
+            except Exception as error:
+                if self._threaded:
+                    log.error(_CALLBACK_FAILED, exc_info=error)
+                else:
+                    report(asyncio.get_running_loop(), error, _CALLBACK_FAILED)

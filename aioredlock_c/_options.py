@@ -1,0 +1,175 @@
+"""The validated options of a lock, and how long an acquire waits."""
+
+from __future__ import annotations
+
+import enum
+import functools
+import math
+from dataclasses import dataclass
+from typing import ClassVar, NamedTuple
+
+from . import _arguments, _core
+from ._arguments import Seconds
+
+DEFAULT_TTL = 10.0  # seconds: the lease of a lock without a `timeout`
+DEFAULT_STALL_LIMIT = 60.0  # seconds
+
+
+class WaitLimit(enum.IntEnum):
+    """What ends a wait. The values are those of `enum arl_limit` in src/core/arl.h."""
+
+    NONE = 0
+    TIMEOUT = 1
+    RETRY_COUNT = 2
+    ONE_ATTEMPT = 3
+
+
+class WaitPolicy(NamedTuple):
+    """How long one acquire waits.
+
+    Attributes:
+        limit: What ends the wait.
+        timeout: Seconds for which it continues through an outage of the server.
+    """
+
+    limit: WaitLimit
+    timeout: float
+
+    def after(self, elapsed: float) -> WaitPolicy:
+        """Return the policy for the rest of a wait that has already taken `elapsed` seconds."""
+        return wait_policy(True, self.timeout - max(elapsed, 0)) if self.limit is WaitLimit.TIMEOUT else self
+
+
+WAIT_FOREVER = WaitPolicy(WaitLimit.NONE, math.inf)
+ONE_ATTEMPT = WaitPolicy(WaitLimit.ONE_ATTEMPT, 0.0)
+COUNTED_RETRIES = WaitPolicy(WaitLimit.RETRY_COUNT, 0.0)
+
+
+def wait_policy(blocking: bool, timeout: float | None) -> WaitPolicy:
+    """Return the policy for `blocking` and a `blocking_timeout` in seconds."""
+    if not blocking or (timeout is not None and timeout <= 0):
+        return ONE_ATTEMPT
+    return WAIT_FOREVER if timeout is None or timeout == math.inf else WaitPolicy(WaitLimit.TIMEOUT, timeout)
+
+
+@dataclass(frozen=True)
+class LockOptions(_core.Options):
+    """The arguments of a Lock, or of a semaphore's permits, with times in seconds. See `lock_options`."""
+
+    timeout: float | None
+    sleep: float
+    blocking: bool
+    blocking_timeout: float | None
+    thread_local: bool
+    raise_on_release_error: bool
+    renew: bool | None
+    stall_limit: float
+    yield_to_pollers: bool
+
+    def __post_init__(self) -> None:
+        super().__init__(
+            ttl=self.timeout or DEFAULT_TTL,
+            wait=self.resolve_wait(),
+            min_sleep=self.sleep,
+            max_sleep=self.sleep,
+            stall_limit=self.stall_limit,
+            renewed=self.timeout is None if self.renew is None else self.renew,
+            yield_to_pollers=self.yield_to_pollers,
+            shared=True,
+        )
+
+    @property
+    def raise_on_loss(self) -> bool:
+        """Whether the end of a `with` block raises if the lock is no longer held."""
+        return self.raise_on_release_error
+
+    def resolve_wait(
+        self, blocking: bool | None = None, blocking_timeout: Seconds | None = None
+    ) -> WaitPolicy:
+        """Combine the arguments of `acquire()` with these. As in redis-py, each of the two defaults on its own."""
+        return wait_policy(
+            self.blocking if blocking is None else blocking,
+            self.blocking_timeout
+            if blocking_timeout is None
+            else _arguments.wait_timeout(blocking_timeout, -math.inf),
+        )
+
+
+_shared_lock_options = functools.lru_cache(maxsize=128)(LockOptions)
+
+
+def lock_options(
+    timeout: Seconds | None = None,
+    sleep: Seconds = 0.1,
+    blocking: bool = True,
+    blocking_timeout: Seconds | None = None,
+    thread_local: bool = True,
+    raise_on_release_error: bool = True,
+    renew: bool | None = None,
+    stall_limit: Seconds = DEFAULT_STALL_LIMIT,
+    yield_to_pollers: bool = True,
+) -> LockOptions:
+    """Validate the arguments of a Lock. Locks with equal arguments share the result.
+
+    Raises:
+        TypeError, ValueError: An argument is invalid.
+    """
+    return _shared_lock_options(
+        None if timeout is None else _arguments.ttl("timeout", timeout),
+        _arguments.finite_seconds("sleep", sleep),
+        bool(blocking),
+        _arguments.wait_timeout(blocking_timeout, -math.inf),
+        bool(thread_local),
+        bool(raise_on_release_error),
+        None if renew is None else bool(renew),
+        _arguments.seconds("stall_limit", stall_limit),
+        bool(yield_to_pollers),
+    )
+
+
+@dataclass(frozen=True)
+class RedissonOptions(_core.Options):
+    """The validated arguments of a Redisson, with times in seconds."""
+
+    ex: float
+    sleeptime_l: float
+    sleeptime_h: float
+    retry_count: int | None
+    blocking_timeout: float | None
+    required: bool
+    stall_limit: float
+    yield_to_pollers: bool
+    prefix: str
+
+    raise_on_release_error: ClassVar[bool] = True
+    raise_on_loss: ClassVar[bool] = False
+
+    def __post_init__(self) -> None:
+        if self.sleeptime_l > self.sleeptime_h:
+            raise ValueError("sleeptime_l must not be above sleeptime_h")
+        super().__init__(
+            ttl=self.ex,
+            wait=self.resolve_wait(),
+            min_sleep=self.sleeptime_l,
+            max_sleep=self.sleeptime_h,
+            stall_limit=self.stall_limit,
+            renewed=True,
+            yield_to_pollers=self.yield_to_pollers,
+            shared=False,
+            attempts=self.retry_count or 0,
+            prefix_length=len(self.prefix),
+        )
+
+    def resolve_wait(self, blocking: bool = True, blocking_timeout: Seconds | None = None) -> WaitPolicy:
+        """Combine the arguments of `acquire()` with these. A timeout takes precedence over `retry_count`."""
+        timeout = self.blocking_timeout
+        if blocking_timeout is not None:
+            timeout = _arguments.wait_timeout(blocking_timeout)
+            if not blocking:
+                raise ValueError("blocking_timeout must not be given with blocking=False")
+        if blocking and timeout is None and self.retry_count is not None:
+            return COUNTED_RETRIES
+        return wait_policy(blocking, timeout)
+
+
+redisson_options = functools.lru_cache(maxsize=128)(RedissonOptions)

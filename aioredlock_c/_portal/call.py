@@ -1,0 +1,115 @@
+"""One blocking call: the I/O thread runs an awaitable while the calling thread waits."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from .._core import Operation
+from .._primitives.operation import drive
+from .thread import on_io_thread, submit
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVarTuple, Unpack
+
+    Args = TypeVarTuple("Args")
+
+T = TypeVar("T")
+
+SIGNAL_CHECK_INTERVAL = 1.0  # seconds; a signal that arrives just before the wait does not interrupt it
+
+_tasks: set[object] = set()  # the loop refers to its tasks only weakly
+
+
+class Call(Generic[T]):
+    """A call that is made once. An exception from a signal handler ends only the waiting: see `roll_back`."""
+
+    _result: T
+    _succeeded = False
+    _error: BaseException | None = None
+    _cancel: Callable[[], object] | None = None
+    _undo: Callable[[T], object] | None = None
+
+    def __init__(self) -> None:
+        # Not an Event or a Future: their Python code can be interrupted while it holds a mutex.
+        self._finished = threading.Lock()
+        self._finished.acquire()
+
+    def run(self, function: Callable[[Unpack[Args]], Awaitable[T]], *args: Unpack[Args]) -> T:
+        """Return or raise the outcome of `await function(*args)`, which runs in a copy of the caller's context.
+
+        Raises:
+            RuntimeError: The caller is the I/O thread itself.
+        """
+        if on_io_thread():
+            raise RuntimeError(
+                "Cannot use a synchronous lock on the aioredlock_c I/O thread, for example in a finalizer that the "
+                "garbage collector runs there. Use another thread."
+            )
+        submit(self._start, function, args)
+        while not self._finished.acquire(timeout=SIGNAL_CHECK_INTERVAL):
+            pass
+        if self._error is None:
+            return self._result
+        try:
+            raise self._error
+        finally:
+            self._error = None  # the traceback refers to this object
+
+    def roll_back(self, undo: Callable[[T], object]) -> None:
+        """Cancel the call without waiting. If it succeeds nevertheless, or already has, pass its result to `undo`.
+
+        This is safe wherever `run` was interrupted. `undo` runs on the I/O thread and must be idempotent.
+        """
+        submit(self._roll_back, undo)
+
+    # ---- on the I/O thread ----
+
+    def _start(self, function: Callable[..., Awaitable[T]], args: tuple[object, ...]) -> None:
+        try:
+            awaitable = function(*args)
+        except BaseException as error:
+            return self.set_exception(error)
+        if isinstance(awaitable, Operation):  # a task would cost two more iterations of the loop
+            self._cancel = awaitable.close
+            drive(awaitable, self)
+        else:
+            task = asyncio.ensure_future(awaitable)
+            _tasks.add(task)
+            self._cancel = task.cancel
+            task.add_done_callback(self._on_task_done)
+
+    def _on_task_done(self, task: asyncio.Future[T]) -> None:
+        _tasks.discard(task)
+        error = asyncio.CancelledError() if task.cancelled() else task.exception()
+        if error is None:
+            self.set_result(task.result())
+        else:
+            self.set_exception(error)
+
+    def set_result(self, result: T, /) -> None:
+        """Wake the caller with a result."""
+        self._result, self._succeeded, self._cancel = result, True, None
+        if self._undo is not None:
+            self._undo(result)
+        self._finished.release()
+
+    def set_exception(self, error: BaseException, /) -> None:
+        """Wake the caller with an exception."""
+        self._error, self._cancel = error, None
+        self._finished.release()
+
+    def _roll_back(self, undo: Callable[[T], object]) -> None:
+        self._undo = undo
+        if self._succeeded:
+            undo(self._result)
+        elif self._cancel is not None:
+            self._cancel()
+
+
+def call(function: Callable[[Unpack[Args]], Awaitable[T]], *args: Unpack[Args]) -> T:
+    """Make a `Call` that needs no rollback."""
+    pending: Call[T] = Call()
+    return pending.run(function, *args)

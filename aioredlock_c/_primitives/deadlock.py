@@ -1,0 +1,87 @@
+"""Detect a task or thread that waits for a key which it holds itself."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from typing import TypeAlias
+
+from .. import _core
+from .._log import log
+from .._session.session import Session
+from .._transport.clients import Client
+from .._transport.queries import key_value, send
+
+CONFIRM_DELAY = 0.02  # seconds; an acquire that succeeds sooner costs no extra command
+CONFIRM_RETRY_DELAY = 1.0  # seconds after an error
+
+Hold: TypeAlias = _core.Hold[Client, Session]
+
+
+def check_self_wait(waiting: Hold, held: Hold, *, unlimited: bool, same_lock: bool) -> None:
+    """Fail a wait that can never end, and log one that probably cannot succeed.
+
+    Args:
+        waiting: The acquisition that has just started.
+        held: A hold of the same owner on a key of the same name, possibly on another server.
+        unlimited: The wait has no timeout.
+        same_lock: Both belong to one lock object.
+
+    Raises:
+        RuntimeError: The deadlock is certain without asking the server.
+    """
+    if waiting.thread is None:
+        # Any task can release what acquire() took through another object.
+        fatal = unlimited and (held.in_block or same_lock)
+    elif unlimited and (held.in_block or held.options.renewed):
+        fatal = True
+    else:
+        return  # threads commonly wait for the expiry of a lock that they never release
+    if held.session is not waiting.session or not held.options.renewed:
+        _Confirmation(waiting, held, fatal).schedule(CONFIRM_DELAY)
+    elif fatal:
+        raise _deadlock_error(waiting)
+    else:
+        _log_futile_wait(waiting)
+
+
+class _Confirmation:
+    """Asks the server first: a second client may use another one, and a key with a timeout may have been deleted."""
+
+    def __init__(self, waiting: Hold, held: Hold, fatal: bool) -> None:
+        self._waiting, self._held, self._fatal = weakref.ref(waiting), weakref.ref(held), fatal
+
+    def schedule(self, delay: float) -> None:
+        asyncio.get_running_loop().call_later(delay, self._send)
+
+    def _send(self) -> None:
+        waiting = self._waiting()
+        if waiting is not None and waiting.waiting and waiting.session is not None:
+            # In the acquiring context, on which the client's key prefix may depend.
+            task = asyncio.ensure_future(send(waiting.redis, key_value(waiting.name)))
+            task.add_done_callback(self._on_reply)
+            waiting.session.adopt(task)
+
+    def _on_reply(self, task: asyncio.Task[bytes | None]) -> None:
+        if task.cancelled():
+            return
+        if task.exception() is not None:
+            return self.schedule(CONFIRM_RETRY_DELAY)
+        waiting, held = self._waiting(), self._held()
+        if waiting and held and waiting.waiting and held.remaining() > 0 and task.result() == held.value:
+            if self._fatal:
+                waiting.fail_acquire(_deadlock_error(waiting))
+            else:
+                _log_futile_wait(waiting)
+
+
+def _deadlock_error(waiting: Hold) -> RuntimeError:
+    holder = "this task holds the same key" if waiting.thread is None else "this thread holds it already"
+    return RuntimeError(
+        f"lock {waiting.key!r} is in use already: {holder}, and would wait for ever (deadlock). "
+        "The lock is not reentrant: release it first"
+    )
+
+
+def _log_futile_wait(waiting: Hold) -> None:
+    log.warning("lock %r is in use already: this task holds the same key, and waits in vain", waiting.key)

@@ -1,0 +1,195 @@
+"""The hold of one key. The C base class has the lease; this class has the errors, logging and callbacks."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import sys
+import warnings
+from typing import NoReturn, TypeAlias
+
+from .. import _core
+from .._events import Observation
+from .._log import log, printable
+from .._session.session import Session, session_of
+from .._transport.clients import Client
+from ..exceptions import LockError, LockLostError, LockNotOwnedError, Reason, lock_error
+from .deadlock import check_self_wait
+from .protocols import LossCallback
+
+# The text of an error reply, or the exception that a relay's client raised for it.
+ErrorReply: TypeAlias = str | Exception | None
+
+# By `enum arl_reason` of src/core/arl.h.
+_REASONS: dict[int, Reason] = {1: "expired", 2: "limit", 3: "refused", 4: "deleted", 5: "taken"}
+_EXPLANATIONS: dict[Reason, str] = {
+    "expired": "its lease expired before it could be renewed",
+    "limit": "it reached its timeout; renew=True renews it",
+    "refused": "the server refused to renew it",
+    "deleted": "its key was deleted on the server",
+    "taken": "somebody else has taken it",
+}
+
+
+class ReleaseOutcome(enum.Enum):
+    """How a release ended."""
+
+    RELEASED = enum.auto()
+    NOT_HELD = enum.auto()  # lost, or ended in another way before the release
+    UNCONFIRMED = enum.auto()  # an error, or no reply
+
+
+class KeyHold(_core.Hold[Client, Session]):
+    """One acquisition of one key; a `Hold`. C creates it without calling `__init__`, so the defaults are here.
+
+    Attributes:
+        on_lost: The loss callback for the lock's `on_lost` argument. Without one, a loss is logged.
+        observation: The timing for `watch_locks`.
+        outlived_loop: The event loop has ended, and the key was left on the server until its `timeout`.
+    """
+
+    on_lost: LossCallback | None = None
+    observation: Observation | None = None
+    release_outcome = ReleaseOutcome.RELEASED
+    outlived_loop = False
+    _loss_callbacks: list[LossCallback] | None = None
+
+    @property
+    def reason(self) -> Reason | None:
+        """Why the hold was lost, or None."""
+        return _REASONS.get(self._reason)
+
+    @property
+    def uuid(self) -> str:
+        """The token: the key's value without the owner label."""
+        return self.value.partition(b":")[0].decode()
+
+    # ---- losses ----
+
+    def add_loss_callback(self, callback: LossCallback) -> None:
+        """See `Hold`."""
+        if self._loss_callbacks is None:
+            self._loss_callbacks = []
+        self._loss_callbacks.append(callback)
+        self._run_loss_callbacks()
+
+    def _run_loss_callbacks(self) -> None:
+        while self._loss_callbacks and self._reason:
+            try:
+                callback = self._loss_callbacks.pop(0)
+            except IndexError:  # another thread took the last one
+                return
+            callback(self.loss_error())
+
+    def loss_error(self) -> LockLostError:
+        """Create the error that says why it was lost, or only that it is not held."""
+        text = "is not held" if self.reason is None else f"was lost: {_EXPLANATIONS[self.reason]}"
+        if self._error is not None:
+            text += f": {printable(self._error)}"
+        error = lock_error(LockLostError, self.redis, self.key, text)
+        error.reason = self.reason
+        return error
+
+    def not_held_error(self) -> LockError:
+        """Create the error for a call that needs the lock. Like redis-py's, a Lock forgets a loss on release."""
+        if self._reason and (self.open or not self.options.shared):
+            return self.loss_error()
+        return lock_error(
+            LockError if self.options.shared else LockNotOwnedError, self.redis, self.key, "is not held"
+        )
+
+    def log_loss(self) -> None:
+        """Log the loss, unless the application knows of it already."""
+        if not self.reported:
+            self.reported = True
+            log.warning("%s", self.loss_error())
+
+    # ---- the lease ----
+
+    async def extend(self, seconds: float, *, add: bool = False) -> None:
+        """Make the key last at least `seconds` from now, or with `add`, that much longer. It is never shortened.
+
+        Raises:
+            LockError: It is not held, was lost, or is released meanwhile.
+            Exception: The client's error. The lease continues unchanged.
+        """
+        session = self.session
+        reply = self._extend(seconds, add, asyncio.get_running_loop().create_future())
+        if reply is None or session is None:
+            raise self.not_held_error()
+        session.futures.add(reply)
+        reply.add_done_callback(session.futures.discard)
+        cause, error = await asyncio.shield(reply)  # concurrent extensions share the future
+        if cause in ("lost", "not owned"):
+            raise self.not_held_error()
+        if cause != "done":
+            raise session.error_of(self.key, cause, error)
+
+    async def verify(self) -> None:
+        """Compare the lease with the key on the server now. Raises like `extend`."""
+        await self.extend(0)
+
+    # ---- called by C ----
+
+    def _open_session(self, redirect: ErrorReply) -> Session:
+        session = session_of(self.redis, self.server_key, redirect)
+        if redirect is not None and not session.route.is_cluster:
+            raise session.error_of(self.key, "moved", redirect)
+        return session
+
+    def _on_self_wait(self, held: KeyHold, unlimited: bool, same_lock: bool) -> None:
+        check_self_wait(self, held, unlimited=unlimited, same_lock=same_lock)
+
+    def _on_acquire_failed(self, session: Session, cause: str, error: ErrorReply) -> NoReturn:
+        raise session.error_of(self.key, cause, error)
+
+    def _on_release_failed(self, session: Session | None, cause: str, error: ErrorReply) -> None:
+        if session is None or cause in ("lost", "not owned"):
+            if self.release_outcome is ReleaseOutcome.NOT_HELD and self.on_lost is None:
+                self.reported = True  # an earlier release has raised it
+            self.release_outcome = ReleaseOutcome.NOT_HELD
+            self._run_loss_callbacks()
+            raise self.loss_error() if self._reason and cause != "not held" else self.not_held_error()
+        self.release_outcome = ReleaseOutcome.UNCONFIRMED
+        self.reported = True
+        if cause != "deferred":
+            raise session.error_of(self.key, cause, error)
+        log.warning(
+            "lock %r: the server has not confirmed the release within 10 s; it is retried in the background. "
+            "If the event loop or the process ends first, the key stays locked until it expires",
+            self.key,
+        )
+
+    def _on_event(
+        self,
+        session: Session,
+        cause: str,
+        error: ErrorReply,
+        extension: asyncio.Future[tuple[str, ErrorReply]] | None,
+    ) -> None:
+        """Handle the reply to an extension, or the end of the lease without a release."""
+        try:
+            if cause == "lost":
+                self._run_loss_callbacks()
+                if self.on_lost is None:
+                    self.log_loss()
+            elif cause == "closed" and session.loop_ends:
+                if self.options.renewed:
+                    log.warning(
+                        "lock %r was never released; it is now, at the end of its event loop", self.key
+                    )
+                else:
+                    self.outlived_loop = True
+        finally:
+            if extension is not None and not extension.done():
+                extension.set_result((cause, error))
+
+    def _on_collected(self) -> None:
+        if sys.is_finalizing():  # a daemon thread holds it, and the lease will expire
+            return
+        text = f"lock {self.key!r} was collected while it was held; it is released"
+        log.warning("%s", text)
+        warnings.warn(text, ResourceWarning, source=self, stacklevel=2)
+
+
+_core.set_hold_class(KeyHold)

@@ -1,0 +1,97 @@
+"""The loss callbacks behind the `on_lost` argument. The acquiring task or thread creates one for each hold.
+
+They refer to the lock weakly, so that a forgotten lock is still released as soon as its last reference is dropped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import sys
+import weakref
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from .._compat import gevent
+from .._compat.asyncio import report
+from .._log import log
+from ..exceptions import LockLostError
+
+LockT = TypeVar("LockT")
+
+_FAILED = "on_lost of a lock failed"
+_running: set[asyncio.Task[object]] = set()  # the loop refers to its tasks only weakly
+
+
+class LoopCallback(Generic[LockT]):
+    """Calls `on_lost(lock, error)` from the event loop, never from within a call of the application."""
+
+    def __init__(self, on_lost: Callable[[LockT, LockLostError], object], lock: LockT) -> None:
+        self._on_lost, self._lock = on_lost, weakref.ref(lock)
+        self._context = contextvars.copy_context()
+
+    def __call__(self, error: LockLostError) -> None:
+        if (lock := self._lock()) is not None:
+            asyncio.get_running_loop().call_soon(self._run, lock, error, context=self._context)
+
+    def _run(self, lock: LockT, error: LockLostError) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            result = self._on_lost(lock, error)
+            if asyncio.iscoroutine(result):
+                task = loop.create_task(result)
+                _running.add(task)
+                task.add_done_callback(_on_task_done)
+        except Exception as failure:
+            report(loop, failure, _FAILED)
+
+
+def _on_task_done(task: asyncio.Task[object]) -> None:
+    _running.discard(task)
+    if not task.cancelled() and (error := task.exception()) is not None:
+        report(task.get_loop(), error, _FAILED)
+
+
+class ThreadCallback(Generic[LockT]):
+    """Calls `on_lost(lock, error)` on a thread of its own, so that no other callback can delay it."""
+
+    def __init__(self, on_lost: Callable[[LockT, LockLostError], object], lock: LockT) -> None:
+        self._on_lost, self._lock = on_lost, weakref.ref(lock)
+        self._context = contextvars.copy_context()
+
+    def __call__(self, error: LockLostError) -> None:
+        if (lock := self._lock()) is not None:
+            gevent.spawn(functools.partial(self._context.run, self._on_lost, lock, error), "on_lost")
+
+
+class BlockCanceller:
+    """Cancels the task that is inside the `async with` block. This needs Python 3.11."""
+
+    def __init__(self, task: asyncio.Task[object]) -> None:
+        self._task: asyncio.Task[object] | None = task
+        self._cancelled = False
+        if sys.version_info >= (3, 11):
+            self._earlier_requests = task.cancelling()
+
+    def __call__(self, error: LockLostError) -> None:
+        # On Python 3.11 and 3.12, a cancellation from within the task's own step stays pending after uncancel().
+        if self._task is not None:
+            self._task.get_loop().call_soon(self._cancel, error)
+
+    def _cancel(self, error: LockLostError) -> None:
+        if self._task is None:
+            return
+        self._cancelled = self._task.cancel()
+        if not self._cancelled:  # before Python 3.12, asyncio.wait_for enters in a task of its own
+            log.warning("%s; its body is not cancelled: the task that entered it has ended", error)
+
+    def withdraw(self, raised: object) -> bool:
+        """Take the cancellation back. Return whether `raised` is a CancelledError that only we have caused."""
+        task, self._task = self._task, None
+        if sys.version_info >= (3, 11) and task is not None and self._cancelled:
+            only_ours = task.uncancel() <= self._earlier_requests
+            return only_ours and (
+                isinstance(raised, asyncio.CancelledError) or raised is asyncio.CancelledError
+            )
+        return False

@@ -1,0 +1,41 @@
+"""The three parts of a lock: the primitive that is acquired, one hold of it, and the hold's owner."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import NewType, Protocol, TypeAlias, TypeVar
+
+from .._options import WaitPolicy
+from ..exceptions import LockLostError
+
+ThreadId = NewType("ThreadId", int)  # from threading.get_ident(), so under gevent it identifies a greenlet
+# None: no particular task or thread is expected to release the hold.
+Owner: TypeAlias = asyncio.Task[object] | ThreadId | None
+LossCallback: TypeAlias = Callable[[LockLostError], None]
+
+
+class Hold(Protocol):
+    """One successful acquisition."""
+
+    def remaining(self) -> float:
+        """Return the seconds for which it is certainly held, or 0.0. No I/O; any thread."""
+
+    def add_loss_callback(self, callback: LossCallback) -> None:
+        """Call `callback` once if the hold is lost, or now if it already was. The callback must not block."""
+
+    def release(self) -> Awaitable[None]:
+        """End the hold and wait for the server. Raises LockLostError if it was lost."""
+
+    def abandon(self) -> None:
+        """Roll the acquisition back without waiting. Idempotent."""
+
+
+HoldT_co = TypeVar("HoldT_co", bound=Hold, covariant=True)
+
+
+class Primitive(Protocol[HoldT_co]):
+    """A locking algorithm. It never asks which task is running, so it also works on behalf of a thread."""
+
+    def acquire(self, owner: Owner, wait: WaitPolicy) -> Awaitable[HoldT_co | None]:
+        """Return a hold, or None if the wait ends first. If this fails or is cancelled, nothing stays held."""

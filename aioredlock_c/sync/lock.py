@@ -1,0 +1,420 @@
+"""The lock for threads, with the interface of redis-py's."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import threading
+import time
+from collections.abc import Callable, Mapping
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Literal
+
+from redis.lock import Lock as RedisPyLock  # bound now, because applications put our class in its place
+
+from .. import _arguments
+from .._api import holding, redis_py_lock
+from .._api.redis_py_lock import RELEASE_SCRIPT, RELEASE_STEPS, Polling, RedisPyInterface, current_token
+from .._api.sync_base import THREAD_RUNNER, query, release_hold, resolve, run_inline
+from .._arguments import LockName, Seconds
+from .._compat.introspection import hide_var_keywords
+from .._core import SignalGuard
+from .._events import observe
+from .._options import LockOptions, WaitPolicy, lock_options
+from .._portal.call import Call
+from .._portal.exit import release_at_exit
+from .._portal.thread import submit
+from .._primitives.hold import KeyHold, ReleaseOutcome
+from .._primitives.mutex import Mutex
+from .._primitives.on_lost import ThreadCallback
+from .._primitives.protocols import ThreadId
+from .._transport.clients import Client, SyncClient
+from .._transport.prefixes import may_rewrite_keys
+from .._transport.queries import can_send_sync, key_exists, key_value
+from ..exceptions import LockError, LockLostError
+from ..owner import owner_in
+
+if TYPE_CHECKING:
+    from typing_extensions import Never, Self
+
+
+class _Progress:
+    """How far one guarded call has come. It must have no `__init__`: see src/python/signal_guard.c.
+
+    Attributes:
+        call: The acquire on the I/O thread.
+        hold: What was acquired, or is being released.
+        token: A user token that this call may have written to the key.
+        inner: The progress of the `acquire()` calls that a replaced `acquire` has made for this `__enter__`.
+    """
+
+    call: Call[KeyHold | None] | None = None
+    hold: KeyHold | None = None
+    token: bytes | None = None
+    inner: tuple[_Progress, ...] = ()
+
+
+# The `with` statements that are calling a replaced `acquire`, by thread and id() of the lock.
+_entering: dict[tuple[int, int], _Progress] = {}
+
+
+class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
+    """A distributed lock on Redis or Valkey, with the interface of redis-py's synchronous Lock.
+
+    It waits until the lock is free, and renews it while the `with` block runs. Threads may share one object. Times
+    are seconds (int or float) or timedeltas. The arguments from `redis` to `raise_on_release_error` are also
+    assignable attributes.
+
+    Args:
+        redis: Redis or RedisCluster of redis-py, Valkey or ValkeyCluster of valkey-py, or `Sentinel.master_for()`.
+        name: The key, as text or bytes, up to 64 KiB.
+        timeout: None renews the lock until it is released; it is free 10 s after a crash. A number is the key's TTL,
+            as in redis-py: the lock then expires unless it is extended, and stays until then if it is not released.
+        sleep: The polling interval of `acquire(token=...)`. Other waiters are queued.
+        blocking: False makes a single attempt.
+        blocking_timeout: How long to wait. None waits without limit, also through an outage of the server. Zero or
+            less makes a single attempt.
+        thread_local: True lets only the acquiring thread use and release the hold. False lets any thread.
+        raise_on_release_error: False logs a failed release at the end of the block instead of raising.
+        renew: True renews the lock even with a `timeout`, which is then the length of each lease.
+        on_lost: None logs a loss as a WARNING. A function is called as `on_lost(lock, error)` on a thread of its own,
+            in the context of the acquire, at most once per hold.
+        yield_to_pollers: Leave a contended lock free for a moment now and then, so that polling clients (redis-py,
+            aioredlock-py) get it too. Pass False only if there are none.
+
+    Raises:
+        TypeError, ValueError: An argument is invalid, or the client is not supported.
+    """
+
+    __module__ = "aioredlock_c.sync"
+    _arl_threaded = True
+    _arl_progress = _Progress
+    _arl_on_lost: Callable[[Self, LockLostError], object] | None
+
+    @hide_var_keywords
+    def __init__(
+        self,
+        redis: SyncClient,
+        name: LockName,
+        timeout: Seconds | None = None,
+        sleep: Seconds = 0.1,
+        blocking: bool = True,
+        blocking_timeout: Seconds | None = None,
+        thread_local: bool = True,
+        raise_on_release_error: bool = True,
+        *,
+        renew: bool | None = None,
+        on_lost: Callable[[Self, LockLostError], object] | None = None,
+        yield_to_pollers: bool = True,
+        **unknown: Never,
+    ) -> None:
+        _arguments.reject_unknown("Lock", unknown)
+        _arguments.check_on_lost(on_lost, threaded=True)
+        options = lock_options(
+            timeout,
+            sleep,
+            blocking,
+            blocking_timeout,
+            thread_local,
+            raise_on_release_error,
+            renew,
+            yield_to_pollers=yield_to_pollers,
+        )
+        self._arl_set_arguments(redis, name, options)
+        self._arl_on_lost = on_lost
+        # It also has the hold, so that the lock of a thread that ends is released.
+        self.local: threading.local | SimpleNamespace = (
+            threading.local() if thread_local else SimpleNamespace()
+        )
+        self.local.token = None
+        self.register_scripts()
+
+    def acquire(
+        self,
+        sleep: Seconds | None = None,
+        blocking: bool | None = None,
+        blocking_timeout: Seconds | None = None,
+        token: str | bytes | None = None,
+    ) -> bool:
+        """Acquire the lock. An argument that is None defaults to the attribute of the same name.
+
+        If a signal handler raises during the call, nothing stays locked.
+
+        Args:
+            sleep: Seconds between attempts with a `token`.
+            blocking: False makes a single attempt.
+            blocking_timeout: Seconds to wait. Zero or less makes a single attempt.
+            token: The key's value, so that another process can release the lock. Such a lock works exactly as in
+                redis-py: it polls, is not renewed, and `is_locked()`, `fence()` and `on_lost` do not apply.
+
+        Returns:
+            True, or False if somebody else held the lock until the wait ended.
+
+        Raises:
+            RuntimeError: This thread holds the lock and would wait forever.
+            RedisError: The server returned an error, or was unavailable until the wait ended.
+        """
+        wait = self._arl_options.resolve_wait(blocking, blocking_timeout)
+        return self._arl_guarded_acquire(wait, token, sleep) is True
+
+    def is_locked(self) -> bool:
+        """Return whether this thread holds the lock, without I/O."""
+        return self._arl_hold.remaining() > 0
+
+    def remaining(self) -> float:
+        """Return the seconds for which the lock is held even without a renewal, or 0.0. No I/O."""
+        return self._arl_hold.remaining()
+
+    def ensure_held(self, seconds: Seconds | None = None) -> None:
+        """Check that the lock is held, without I/O.
+
+        Args:
+            seconds: For how much longer it must be held, from 0.05 to 1e9. While renewals succeed, two thirds of the
+                lease are always left.
+
+        Raises:
+            LockLostError: The lock is not held, or its lease ends sooner.
+            TypeError, ValueError: `seconds` is invalid.
+        """
+        holding.ensure_held(self._arl_hold, seconds)
+
+    def fence(self) -> int:
+        """Return a fencing token greater than every token issued earlier for this lock.
+
+        It costs one round trip through your client. Call it once per hold: a second call returns a greater token.
+
+        Raises:
+            LockLostError: The lock is not held.
+            RedisError: The server is unavailable or returned an error.
+        """
+        return run_inline(holding.fence(self._arl_hold, THREAD_RUNNER))
+
+    def extend(self, additional_time: Seconds, replace_ttl: bool = False) -> Literal[True]:
+        """Add time to a lock that has a `timeout`. Without one it is renewed anyway, and this only checks the key.
+
+        Args:
+            additional_time: Seconds to add to the key's TTL.
+            replace_ttl: Set the TTL to `additional_time` instead, unless that would shorten it.
+
+        Raises:
+            LockError: The lock is not held.
+            LockLostError: The lease was lost.
+            RedisError: The server is unavailable or returned an error.
+            TypeError, ValueError: `additional_time` is not a number, or the TTL would exceed 1e9 seconds.
+        """
+        run_inline(redis_py_lock.extend(self, THREAD_RUNNER, additional_time, replace_ttl))
+        return True
+
+    def reacquire(self) -> Literal[True]:
+        """Reset the key's TTL to `timeout`, unless that would shorten it.
+
+        Raises:
+            LockError: The lock is not held.
+            LockLostError: The lease was lost.
+            RedisError: The server is unavailable or returned an error.
+        """
+        run_inline(redis_py_lock.reacquire(self, THREAD_RUNNER))
+        return True
+
+    def locked(self) -> bool:
+        """Ask the server whether anybody holds the lock.
+
+        Raises:
+            RedisError: The server is unavailable or returned an error.
+        """
+        return query(self._arl_redis, key_exists(self._arl_binary_name or self._arl_name))
+
+    def owned(self) -> bool:
+        """Ask the server whether this thread holds the lock. A loss that this finds is reported at once.
+
+        Raises:
+            RedisError: The server is unavailable or returned an error.
+        """
+        return run_inline(redis_py_lock.owned(self, THREAD_RUNNER))
+
+    def owner(self) -> str | None:
+        """Ask the server who holds the lock.
+
+        Returns:
+            The host, process ID and label, as in "web-3:4711:billing"; the token if the holder has not called
+            `label_locks`; or None if the lock is free.
+
+        Raises:
+            RedisError: The server is unavailable or returned an error.
+        """
+        return owner_in(query(self._arl_redis, key_value(self._arl_binary_name or self._arl_name)))
+
+    # ---- redis-py's steps, for subclasses and for callers that know a token ----
+
+    def do_release(self, expected_token: str | bytes) -> None:
+        """Delete the key if its value is `expected_token`, whoever set it. Raises LockNotOwnedError otherwise."""
+        hold = redis_py_lock.hold_with(self, expected_token)
+        run_script = functools.partial(RedisPyLock.do_release, self, expected_token)  # type: ignore[arg-type]
+        if hold is None:
+            return run_script()
+        self._arl_forget(hold)
+        if self._arl_replaces(*RELEASE_SCRIPT):
+            run_inline(redis_py_lock.release_by_script(hold, THREAD_RUNNER, run_script))
+        else:
+            release_hold(hold)
+
+    def do_extend(self, additional_time: float, replace_ttl: bool) -> Literal[True]:
+        """Run `lua_extend`, which can also shorten the TTL. Raises LockNotOwnedError if the key has another value."""
+        run_script = functools.partial(RedisPyLock.do_extend, self, additional_time, replace_ttl)
+        run_inline(redis_py_lock.change_ttl_by_script(self, THREAD_RUNNER, run_script))
+        return True
+
+    def do_reacquire(self) -> Literal[True]:
+        """Run `lua_reacquire`. Raises LockNotOwnedError if the key has another value."""
+        run_script = functools.partial(RedisPyLock.do_reacquire, self)
+        run_inline(redis_py_lock.change_ttl_by_script(self, THREAD_RUNNER, run_script))
+        return True
+
+    # ---- the thread's hold ----
+
+    @property
+    def _arl_hold(self) -> KeyHold:
+        """The hold that this thread sees, or one that was never acquired."""
+        hold: KeyHold | None = getattr(self.local, "_arl_hold", None)
+        return hold or KeyHold(self._arl_redis, self._arl_name, self._arl_name, self._arl_options, None)
+
+    def _arl_keep(self: Self, hold: KeyHold) -> None:
+        self.local._arl_hold = hold
+        self.local.token = hold.value
+        release_at_exit(hold)
+        if self._arl_on_lost is not None:
+            holding.set_on_lost(hold, ThreadCallback(self._arl_on_lost, self))
+
+    def _arl_forget(self, hold: KeyHold) -> None:
+        """Call this before the release: with thread_local=False, the next holder writes to the same `local`."""
+        if getattr(self.local, "_arl_hold", None) is hold:
+            self.local.token = None
+            self.local._arl_hold = None
+
+    def _arl_clear_token(self, token: object) -> None:
+        if current_token(self) == token:
+            self.local.token = None
+
+    def _arl_configure(self, redis: Client, name: str, options: LockOptions, /) -> None:
+        self._arl_redis, self._arl_name, self._arl_options = redis, name, options
+
+    def _arl_originals(self) -> Mapping[str, object]:
+        return _ORIGINAL_MEMBERS
+
+    # ---- called by SignalGuard ----
+
+    def _arl_enter(self, progress: _Progress) -> Self:
+        if self._arl_replaces("acquire"):
+            place = threading.get_ident(), id(self)
+            _entering[place] = progress
+            acquired = self.acquire()
+            _entering.pop(place, None)
+        else:
+            acquired = self._arl_acquire(progress, self._arl_options.resolve_wait(), None, None)
+        if not acquired:
+            raise holding.not_acquired_error(self._arl_redis, self._arl_name)
+        self._arl_hold.in_block = True
+        return self
+
+    def _arl_acquire(
+        self, progress: _Progress, wait: WaitPolicy, token: str | bytes | None, sleep: Seconds | None
+    ) -> bool:
+        thread = ThreadId(threading.get_ident())
+        if _entering and (outer := _entering.get((thread, id(self)))):
+            outer.inner += (progress,)
+        if token is not None or self._arl_replaces("do_acquire"):
+            polling = Polling(self._arl_options, wait, sleep)
+            return self._arl_poll(progress, polling, redis_py_lock.encode_token(self, token))
+        mutex = Mutex(self._arl_redis, self._arl_name, self._arl_name, self._arl_options)
+        owner = None if isinstance(self.local, SimpleNamespace) else thread
+        observation = observe(self, mutex.client, mutex.name, threaded=True)
+        try:
+            if may_rewrite_keys(mutex.client):
+                mutex.server_key, wait = resolve(mutex.client, self._arl_binary_name or mutex.name, wait)
+            progress.call = Call()
+            hold = progress.hold = progress.call.run(mutex.acquire, owner, wait)
+        except BaseException as error:
+            if observation is not None:
+                observation.wait_failed(error)
+            raise
+        if hold is not None:
+            self._arl_keep(hold)
+        if observation is not None:
+            holding.report_wait(observation, hold)
+        return hold is not None
+
+    def _arl_poll(self, progress: _Progress, polling: Polling, token: bytes) -> bool:
+        while not self._arl_try_token(progress, token):
+            progress.token = None
+            if not polling.has_time():
+                return False
+            time.sleep(polling.interval)
+        progress.token = self.local.token = token
+        return True
+
+    def _arl_try_token(self, progress: _Progress, token: bytes) -> bool:
+        """An interrupted SET is rolled back only if the key was free just before: its holder may use the same token."""
+        if self._arl_replaces("do_acquire") or not can_send_sync(self._arl_redis):
+            return self.do_acquire(token)  # type: ignore[arg-type]
+        if query(self._arl_redis, key_exists(self._arl_binary_name or self._arl_name)):
+            return False
+        progress.token = token
+        return self.do_acquire(token)  # type: ignore[arg-type]
+
+    def _arl_recover_acquire(self, progress: _Progress) -> None:
+        place = threading.get_ident(), id(self)
+        if _entering.get(place) is progress:
+            del _entering[place]
+        for inner in progress.inner:
+            self._arl_recover_acquire(inner)
+        if progress.hold is not None:
+            self._arl_forget(progress.hold)
+        if progress.call is not None:
+            progress.call.roll_back(_abandon)
+        # On this thread, so that it cannot hit a later acquire with the same token; and only once, since it blocks.
+        token, progress.token = progress.token, None
+        if token is not None:
+            self._arl_clear_token(token)
+            with contextlib.suppress(Exception):
+                self.do_release(token)
+
+    def _arl_release(self, progress: _Progress) -> None:
+        hold = progress.hold = self._arl_hold
+        if current_token(self) != hold.value:  # a user token, or none
+            progress.hold = KeyHold(
+                hold.redis, hold.name, hold.name, hold.options, None
+            )  # nothing to recover
+        elif not hold.open or not self._arl_replaces(*RELEASE_STEPS):
+            self._arl_forget(hold)
+            return release_hold(hold)
+        run_inline(redis_py_lock.release_by_token(self, THREAD_RUNNER))
+
+    def _arl_exit(self, progress: _Progress, raised: object) -> None:
+        hold = progress.hold = self._arl_hold
+        hold.in_block = False
+        try:
+            if self._arl_replaces("release"):
+                self.release()
+            else:
+                self._arl_release(progress)
+        except Exception as error:
+            if not isinstance(error, LockError) and hold.release_outcome is not ReleaseOutcome.UNCONFIRMED:
+                raise  # it may come from a signal handler
+            holding.handle_exit_error(hold, self._arl_options, error, raised)
+
+    def _arl_recover_release(self, progress: _Progress) -> None:
+        hold = progress.hold = progress.hold or self._arl_hold
+        if hold.acquired:
+            self._arl_forget(hold)
+            # A replaced step may have deleted the key, so the lease must not be handed off.
+            submit(hold.detach if self._arl_replaces(*RELEASE_STEPS) else hold.abandon)
+
+    _arl_recover_exit = _arl_recover_release
+
+
+def _abandon(hold: KeyHold | None) -> None:
+    if hold is not None:
+        hold.abandon()
+
+
+_ORIGINAL_MEMBERS = redis_py_lock.original_members(Lock)

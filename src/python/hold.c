@@ -1,0 +1,82 @@
+#include "python/hold.h"
+
+#include "python/dispatch.h"
+#include "python/session.h"
+
+struct hold *hold_new(struct module_state *state, PyObject *redis, PyObject *name, PyObject *options)
+{
+    PyTypeObject *type = (PyTypeObject *)state->hold_class;
+    struct hold *hold = state_check(state) < 0 ? NULL : (struct hold *)type->tp_alloc(type, 0);
+
+    if (hold == NULL)
+        return NULL;
+    SHARED(hold);
+    hold->state = state;
+    hold->redis = Py_NewRef(redis);
+    hold->name = Py_NewRef(name);
+    hold->server_key = Py_NewRef(name);
+    hold->options = (struct options *)Py_NewRef(options);
+    return hold;
+}
+
+arl_ns hold_remaining(struct hold *hold)
+{
+    struct session *s;
+    arl_ns now, left;
+
+    dispatch_notice_fork(hold->state);
+    if (!hold->open || hold->handle == NULL)
+        return 0;
+    now = clock_now();
+    left = arl_remaining(hold->session->engine, hold->handle, now);
+    if (left > 0)
+        return left;
+    s = (struct session *)Py_NewRef((PyObject *)hold->session);
+    dispatch_input_anywhere(s, now); /* records the loss and drops the handle */
+    Py_DECREF(s);
+    return 0;
+}
+
+PyObject *hold_key(const struct hold *hold)
+{
+    return PyUnicode_Substring(hold->name, hold->options->prefix_length, PY_SSIZE_T_MAX);
+}
+
+int hold_set_owner(struct hold *hold, PyObject *owner)
+{
+    if (owner == Py_None)
+        return 0;
+    /* A task may end before its hold, and have the lock as its result. */
+    Py_XSETREF(hold->owner, PyLong_CheckExact(owner) ? Py_NewRef(owner) : PyWeakref_NewRef(owner, NULL));
+    return hold->owner == NULL ? -1 : 0;
+}
+
+const void *hold_owner(const struct hold *hold)
+{
+    PyObject *owner = hold->owner;
+
+    return owner == NULL || PyLong_CheckExact(owner) ? owner : compat_weakref_target(owner);
+}
+
+bool hold_shares_owner(const struct hold *hold, const struct hold *other)
+{
+    if (hold_owner(hold) == NULL || hold_owner(other) == NULL)
+        return false;
+    if (PyLong_CheckExact(hold->owner) && PyLong_CheckExact(other->owner))
+        return PyObject_RichCompareBool(hold->owner, other->owner, Py_EQ) == 1;
+    return hold_owner(hold) == hold_owner(other);
+}
+
+int hold_check_loop(struct hold *hold)
+{
+    PyObject *key;
+
+    dispatch_notice_fork(hold->state);
+    if (!hold->open || hold->handle == NULL || session_on_loop(hold->session))
+        return 0;
+    key = hold_key(hold);
+    if (key != NULL)
+        PyErr_Format(PyExc_RuntimeError, "lock %R is held on another event loop", key);
+    Py_XDECREF(key);
+    return -1;
+}

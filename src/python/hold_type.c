@@ -1,0 +1,286 @@
+/* The base of the Python class KeyHold. _core.pyi documents its members. */
+#include "python/objects.h"
+
+#include <stddef.h>
+
+#include "python/dispatch.h"
+#include "python/events.h"
+#include "python/hold.h"
+
+#define AS_HOLD(self) ((struct hold *)(self))
+
+/* ---- lifetime ---- */
+
+static PyObject *hold_construct(PyTypeObject *type, PyObject *args, PyObject *Py_UNUSED(kwargs))
+{
+    struct module_state *state = state_of_type(type);
+    PyObject *redis, *name, *server_key, *options, *owner;
+    struct hold *hold;
+
+    if (state == NULL || state_check(state) < 0 ||
+        !PyArg_ParseTuple(args, "OUUO!O:Hold", &redis, &name, &server_key, state->options_type, &options,
+                          &owner))
+        return NULL;
+    hold = hold_new(state, redis, name, options);
+    if (hold == NULL)
+        return NULL;
+    Py_SETREF(hold->server_key, Py_NewRef(server_key));
+    if (hold_set_owner(hold, owner) < 0)
+        Py_CLEAR(hold);
+    return (PyObject *)hold;
+}
+
+static int hold_traverse(PyObject *self, visitproc visit, void *arg)
+{
+    struct hold *hold = AS_HOLD(self);
+
+    Py_VISIT(Py_TYPE(self));
+    Py_VISIT(hold->options);
+    Py_VISIT(hold->session);
+    Py_VISIT(hold->older);
+    EACH_OBJECT (object, hold->redis, hold->error)
+        Py_VISIT(*object);
+    return 0;
+}
+
+static int hold_clear(PyObject *self)
+{
+    GUARD;
+    struct hold *hold = AS_HOLD(self);
+
+    if (hold->handle != NULL)
+        Py_XDECREF(hold_drop(hold, arl_abandon, clock_now()));
+    Py_CLEAR(hold->older);
+    EACH_OBJECT (object, hold->redis, hold->error)
+        Py_CLEAR(*object);
+    return 0;
+}
+
+/* Ends the hold without waiting for the server. Any thread. */
+static void hold_end(struct hold *hold, hold_dropper drop)
+{
+    struct session *s;
+
+    dispatch_notice_fork(hold->state);
+    hold->open = false;
+    if (hold->handle == NULL || hold->operation != NULL)
+        return;
+    events_cancel_extension(hold);
+    s = hold_drop(hold, drop, clock_now());
+    dispatch_input_later(s);
+    Py_DECREF(s);
+}
+
+static void hold_finalize(PyObject *self)
+{
+    GUARD;
+    struct hold *hold = AS_HOLD(self);
+    PyObject *error, *result;
+
+    if (hold->handle == NULL)
+        return;
+    error = PyErr_GetRaisedException();
+    dispatch_notice_fork(hold->state);
+    if (hold->open && hold->handle != NULL && hold->options->want.renewed && state_check(hold->state) == 0 &&
+        arl_remaining(hold->session->engine, hold->handle, clock_now()) > 0) {
+        result = PyObject_CallMethod(self, "_on_collected", NULL);
+        if (result == NULL)
+            PyErr_WriteUnraisable(self);
+        Py_XDECREF(result);
+    }
+    PyErr_Clear();
+    hold_end(hold, arl_abandon);
+    PyErr_SetRaisedException(error);
+}
+
+/* Every instance is of the Python subclass, whose deallocator has called the finalizer. */
+static void hold_dealloc(PyObject *self)
+{
+    PyTypeObject *type = Py_TYPE(self);
+    struct hold *hold = AS_HOLD(self);
+
+    PyObject_GC_UnTrack(self);
+    (void)hold_clear(self);
+    Py_CLEAR(hold->name);
+    Py_CLEAR(hold->server_key);
+    Py_CLEAR(hold->label);
+    Py_CLEAR(hold->options);
+    type->tp_free(self);
+    Py_DECREF(type);
+}
+
+/* ---- methods ---- */
+
+static PyObject *hold_acquire(PyObject *self, PyObject *wait)
+{
+    return acquire_new(AS_HOLD(self)->state, NULL, AS_HOLD(self), wait);
+}
+
+static PyObject *hold_release(PyObject *self, PyObject *Py_UNUSED(unused))
+{
+    return (PyObject *)awaitable_new(AS_HOLD(self)->state, &call_release, NULL, AS_HOLD(self));
+}
+
+static PyObject *hold_abandon(PyObject *self, PyObject *Py_UNUSED(unused))
+{
+    GUARD;
+    hold_end(AS_HOLD(self), arl_drop);
+    Py_RETURN_NONE;
+}
+
+static PyObject *hold_detach(PyObject *self, PyObject *Py_UNUSED(unused))
+{
+    GUARD;
+    hold_end(AS_HOLD(self), arl_abandon);
+    Py_RETURN_NONE;
+}
+
+static PyObject *hold_remaining_seconds(PyObject *self, PyObject *Py_UNUSED(unused))
+{
+    GUARD;
+    return PyFloat_FromDouble(seconds_of(hold_remaining(AS_HOLD(self))));
+}
+
+static bool hold_is_waiting(const struct hold *hold)
+{
+    return hold->handle != NULL && arl_state(hold->handle) == ARL_WAITING;
+}
+
+static PyObject *hold_fail_acquire(PyObject *self, PyObject *error)
+{
+    GUARD;
+    struct hold *hold = AS_HOLD(self);
+    arl_ns now = clock_now();
+    struct session *s;
+
+    if (!hold_is_waiting(hold))
+        Py_RETURN_NONE;
+    s = (struct session *)Py_NewRef((PyObject *)hold->session);
+    events_end_operation(s, hold, ARL_SERVER_ERROR, error, now);
+    dispatch_input(s, now);
+    Py_DECREF(s);
+    Py_RETURN_NONE;
+}
+
+static PyObject *hold_extend(PyObject *self, PyObject *args)
+{
+    GUARD;
+    struct hold *hold = AS_HOLD(self);
+    arl_ns now = clock_now();
+    PyObject *future;
+    struct session *s;
+    double seconds;
+    int add;
+
+    if (!PyArg_ParseTuple(args, "dpO:_extend", &seconds, &add, &future) || hold_check_loop(hold) < 0)
+        return NULL;
+    if (!hold->open || hold->handle == NULL)
+        Py_RETURN_NONE;
+    if (hold->extension == NULL)
+        hold->extension = Py_NewRef(future);
+    future = Py_NewRef(hold->extension);
+    s = (struct session *)Py_NewRef((PyObject *)hold->session);
+    /* These fail only if the lease has just ended. The event of that loss completes the future. */
+    if (seconds <= 0 || ns_of(seconds) == 0)
+        (void)arl_verify(s->engine, hold->handle, now);
+    else if (add)
+        (void)arl_extend_by(s->engine, hold->handle, ns_of(seconds), now);
+    else
+        (void)arl_extend(s->engine, hold->handle, ns_of(seconds), now);
+    dispatch_input(s, now);
+    Py_DECREF(s);
+    return future;
+}
+
+/* ---- attributes ---- */
+
+static PyObject *hold_get_key(PyObject *self, void *Py_UNUSED(closure))
+{
+    return hold_key(AS_HOLD(self));
+}
+
+static PyObject *hold_get_waiting(PyObject *self, void *Py_UNUSED(closure))
+{
+    GUARD;
+    return PyBool_FromLong(hold_is_waiting(AS_HOLD(self)));
+}
+
+static PyObject *hold_get_session(PyObject *self, void *Py_UNUSED(closure))
+{
+    GUARD;
+    return Py_NewRef(AS_HOLD(self)->session == NULL ? Py_None : (PyObject *)AS_HOLD(self)->session);
+}
+
+static PyObject *hold_get_thread(PyObject *self, void *Py_UNUSED(closure))
+{
+    GUARD;
+    PyObject *owner = AS_HOLD(self)->owner;
+
+    return Py_NewRef(owner != NULL && PyLong_CheckExact(owner) ? owner : Py_None);
+}
+
+static PyObject *hold_get_value(PyObject *self, void *Py_UNUSED(closure))
+{
+    GUARD;
+    struct hold *hold = AS_HOLD(self);
+    struct resp_buffer labelled = {.label_length = 0};
+    char value[RESP_VALUE_MAX];
+
+    if (!hold->has_token && entropy_draw(NULL, hold->token) == 0) {
+        hold->has_token = true;
+        hold->token[6] = 0x40 | (hold->token[6] & 0x0f); /* UUID version 4 */
+        hold->token[8] = 0x80 | (hold->token[8] & 0x3f); /* the variant of RFC 9562 */
+    }
+    if (hold->label != NULL) {
+        labelled.label = PyBytes_AS_STRING(hold->label);
+        labelled.label_length = (size_t)PyBytes_GET_SIZE(hold->label);
+    }
+    return PyBytes_FromStringAndSize(value, (Py_ssize_t)resp_value(&labelled, hold->token, value));
+}
+
+static PyMethodDef hold_methods[] = {
+    {"acquire", hold_acquire, METH_O, NULL},
+    {"release", hold_release, METH_NOARGS, NULL},
+    {"abandon", hold_abandon, METH_NOARGS, NULL},
+    {"detach", hold_detach, METH_NOARGS, NULL},
+    {"remaining", hold_remaining_seconds, METH_NOARGS, NULL},
+    {"fail_acquire", hold_fail_acquire, METH_O, NULL},
+    {"__class_getitem__", Py_GenericAlias, METH_O | METH_CLASS, NULL},
+    {"_extend", hold_extend, METH_VARARGS, NULL},
+    {NULL, NULL, 0, NULL},
+};
+
+#define FIELD(name) offsetof(struct hold, name)
+
+static PyMemberDef hold_members[] = {
+    {"redis", T_OBJECT, FIELD(redis), READONLY, NULL},
+    {"name", T_OBJECT, FIELD(name), READONLY, NULL},
+    {"server_key", T_OBJECT, FIELD(server_key), READONLY, NULL},
+    {"options", T_OBJECT, FIELD(options), READONLY, NULL},
+    {"acquired", T_BOOL, FIELD(acquired), READONLY, NULL},
+    {"open", T_BOOL, FIELD(open), 0, NULL},
+    {"in_block", T_BOOL, FIELD(in_block), 0, NULL},
+    {"reported", T_BOOL, FIELD(reported), 0, NULL},
+    {"_reason", T_UBYTE, FIELD(reason), READONLY, NULL},
+    {"_error", T_OBJECT, FIELD(error), READONLY, NULL},
+    {NULL, 0, 0, 0, NULL},
+};
+
+static PyGetSetDef hold_getset[] = {
+    {"key", hold_get_key, NULL, NULL, NULL},         {"waiting", hold_get_waiting, NULL, NULL, NULL},
+    {"session", hold_get_session, NULL, NULL, NULL}, {"thread", hold_get_thread, NULL, NULL, NULL},
+    {"value", hold_get_value, NULL, NULL, NULL},     {NULL, NULL, NULL, NULL, NULL},
+};
+
+static PyType_Slot hold_slots[] = {
+    {Py_tp_new, hold_construct},     {Py_tp_traverse, hold_traverse}, {Py_tp_clear, hold_clear},
+    {Py_tp_finalize, hold_finalize}, {Py_tp_dealloc, hold_dealloc},   {Py_tp_methods, hold_methods},
+    {Py_tp_members, hold_members},   {Py_tp_getset, hold_getset},     {0, NULL},
+};
+
+PyType_Spec hold_spec = {
+    .name = "aioredlock_c._core.Hold",
+    .basicsize = sizeof(struct hold),
+    .flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE | Py_TPFLAGS_HAVE_GC,
+    .slots = hold_slots,
+};

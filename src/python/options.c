@@ -1,0 +1,60 @@
+/* The base of the option classes in _options.py: their validated values, as the engine takes them. */
+#include "python/objects.h"
+
+#include <stddef.h>
+
+int options_read_wait(PyObject *wait, enum arl_limit *limit, arl_ns *timeout)
+{
+    double seconds;
+    int kind;
+
+    if (!PyArg_ParseTuple(wait, "id:WaitPolicy", &kind, &seconds))
+        return -1;
+    *limit = (enum arl_limit)kind;
+    *timeout = ns_of(seconds);
+    return 0;
+}
+
+static int options_init(PyObject *self, PyObject *args, PyObject *kwargs)
+{
+    static char *names[] = {
+        "ttl",    "wait",     "min_sleep",     "max_sleep", "stall_limit", "renewed", "yield_to_pollers",
+        "shared", "attempts", "prefix_length", NULL};
+    struct options *options = (struct options *)self;
+    double ttl, min_sleep, max_sleep, stall_limit;
+    int renewed, yields, shared;
+    long long attempts = 0;
+    PyObject *wait;
+
+    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "dOdddppp|Ln:Options", names, &ttl, &wait, &min_sleep,
+                                     &max_sleep, &stall_limit, &renewed, &yields, &shared, &attempts,
+                                     &options->prefix_length))
+        return -1;
+    options->shared = shared;
+    options->want = (struct arl_want){
+        .ttl = ns_of(ttl),
+        .sleep_low = ns_of(min_sleep),
+        .sleep_high = ns_of(max_sleep),
+        .stall_limit = ns_of(stall_limit),
+        .tries = attempts,
+        .renewed = renewed,
+        .yield_to_pollers = yields,
+    };
+    return options_read_wait(wait, &options->want.limit, &options->want.patience);
+}
+
+static PyMemberDef options_members[] = {
+    {"renewed", T_BOOL, offsetof(struct options, want.renewed), READONLY, NULL},
+    {"shared", T_BOOL, offsetof(struct options, shared), READONLY, NULL},
+    {NULL, 0, 0, 0, NULL},
+};
+
+static PyType_Slot options_slots[] = {
+    {Py_tp_init, options_init}, {Py_tp_members, options_members}, {0, NULL}};
+
+PyType_Spec options_spec = {
+    .name = "aioredlock_c._core.Options",
+    .basicsize = sizeof(struct options),
+    .flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE,
+    .slots = options_slots,
+};

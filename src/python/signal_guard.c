@@ -1,0 +1,98 @@
+/* The base of the synchronous classes: an acquire or a release that a signal handler cannot leave half done.
+ *
+ * A handler can raise before the first instruction of a Python function, and so before any `try`. That is why `with`
+ * calls C. Each method here creates a progress record, passes it to a Python method, and if that raises, calls a
+ * recovery method with the same record until it completes. */
+#include "python/objects.h"
+
+#define MAX_RECOVERY_ATTEMPTS 100 /* handlers may raise one after the other */
+#define MAX_ARGUMENTS 4
+
+/* The exception that is set remains the one that propagates. */
+static void recover(PyObject *self, const char *method, PyObject *progress)
+{
+    PyObject *error = PyErr_GetRaisedException(), *done = NULL;
+
+    for (int attempt = 0; done == NULL && attempt < MAX_RECOVERY_ATTEMPTS; attempt++) {
+        done = PyObject_CallMethod(self, method, "O", progress);
+        PyErr_Clear();
+    }
+    Py_XDECREF(done);
+    PyErr_SetRaisedException(error);
+}
+
+/* Calls self.<method>(progress, *args), and self.<recovery>(progress) if that raises. */
+static PyObject *guarded(PyObject *self, const char *method, const char *recovery, PyObject *const *args,
+                         Py_ssize_t nargs)
+{
+    /* A class without __init__, so no Python code runs here. */
+    PyObject *progress = PyObject_CallMethod(self, "_arl_progress", NULL);
+    PyObject *function = progress == NULL ? NULL : PyObject_GetAttrString(self, method);
+    PyObject *all[MAX_ARGUMENTS + 1] = {progress}, *result = NULL;
+
+    for (Py_ssize_t i = 0; i < nargs; i++)
+        all[i + 1] = args[i];
+    if (function != NULL) {
+        result = PyObject_Vectorcall(function, all, (size_t)nargs + 1, NULL);
+        /* Python 3.14 checks for signals between __enter__ and the block, where nothing would release the lock.
+         * Those that have arrived so far are raised here instead. */
+        if (result != NULL && PyErr_CheckSignals() < 0)
+            Py_CLEAR(result);
+        if (result == NULL)
+            recover(self, recovery, progress);
+    }
+    Py_XDECREF(function);
+    Py_XDECREF(progress);
+    return result;
+}
+
+static PyObject *guard_enter(PyObject *self, PyObject *Py_UNUSED(unused))
+{
+    return guarded(self, "_arl_enter", "_arl_recover_acquire", NULL, 0);
+}
+
+static PyObject *guard_acquire(PyObject *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    if (nargs > MAX_ARGUMENTS)
+        return PyErr_Format(PyExc_TypeError, "at most %d arguments are accepted", MAX_ARGUMENTS);
+    return guarded(self, "_arl_acquire", "_arl_recover_acquire", args, nargs);
+}
+
+static PyObject *guard_exit(PyObject *self, PyObject *const *args, Py_ssize_t nargs)
+{
+    if (nargs != 3)
+        return PyErr_Format(PyExc_TypeError, "__exit__() takes 3 arguments (%zd given)", nargs);
+    return guarded(self, "_arl_exit", "_arl_recover_exit", args[1] == Py_None ? &args[0] : &args[1], 1);
+}
+
+static PyObject *guard_release(PyObject *self, PyObject *Py_UNUSED(unused))
+{
+    return guarded(self, "_arl_release", "_arl_recover_release", NULL, 0);
+}
+
+PyDoc_STRVAR(
+    release_doc,
+    "release($self, /)\n--\n\n"
+    "Release the lock, or one permit of the semaphore. It is no longer held when this returns or raises.\n\n"
+    "Raises:\n"
+    "    LockError: Nothing is held. With `thread_local=True`, only the acquiring thread holds a lock.\n"
+    "    LockLostError: The lease was lost before the release.\n"
+    "    RedisError: The server rejected the release or is unavailable.");
+
+static PyMethodDef guard_methods[] = {
+    {"__enter__", guard_enter, METH_NOARGS, "Acquire, or raise LockNotAcquiredError."},
+    {"__exit__", FASTCALL(guard_exit), METH_FASTCALL,
+     "Release. An exception of the block propagates unchanged."},
+    {"release", guard_release, METH_NOARGS, release_doc},
+    {"_arl_guarded_acquire", FASTCALL(guard_acquire), METH_FASTCALL, NULL},
+    {NULL, NULL, 0, NULL},
+};
+
+static PyType_Slot guard_slots[] = {{Py_tp_methods, guard_methods}, {0, NULL}};
+
+PyType_Spec signal_guard_spec = {
+    .name = "aioredlock_c._core.SignalGuard",
+    .basicsize = sizeof(PyObject),
+    .flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_BASETYPE,
+    .slots = guard_slots,
+};
