@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from .._core import Operation
 from .._primitives.operation import drive
@@ -20,7 +20,9 @@ T = TypeVar("T")
 
 SIGNAL_CHECK_INTERVAL = 1.0  # seconds; a signal that arrives just before the wait does not interrupt it
 
-_tasks: set[object] = set()  # the loop refers to its tasks only weakly
+# The calls in progress, with their loop: a forked child inherits those of another one. This also keeps their tasks
+# alive, to which the loop refers only weakly.
+_pending: dict[Call[Any], asyncio.AbstractEventLoop] = {}
 
 
 class Call(Generic[T]):
@@ -68,6 +70,7 @@ class Call(Generic[T]):
     # ---- on the I/O thread ----
 
     def _start(self, function: Callable[..., Awaitable[T]], args: tuple[object, ...]) -> None:
+        _pending[self] = asyncio.get_running_loop()
         try:
             awaitable = function(*args)
         except BaseException as error:
@@ -77,12 +80,10 @@ class Call(Generic[T]):
             drive(awaitable, self)
         else:
             task = asyncio.ensure_future(awaitable)
-            _tasks.add(task)
             self._cancel = task.cancel
             task.add_done_callback(self._on_task_done)
 
     def _on_task_done(self, task: asyncio.Future[T]) -> None:
-        _tasks.discard(task)
         error = asyncio.CancelledError() if task.cancelled() else task.exception()
         if error is None:
             self.set_result(task.result())
@@ -94,11 +95,17 @@ class Call(Generic[T]):
         self._result, self._succeeded, self._cancel = result, True, None
         if self._undo is not None:
             self._undo(result)
-        self._finished.release()
+        if _pending.pop(self, None):
+            self._finished.release()
 
     def set_exception(self, error: BaseException, /) -> None:
         """Wake the caller with an exception."""
         self._error, self._cancel = error, None
+        if _pending.pop(self, None):
+            self._finished.release()
+
+    def _fail_cancelled(self, error: Exception) -> None:
+        self._error = None if self._succeeded else error
         self._finished.release()
 
     def _roll_back(self, undo: Callable[[T], object]) -> None:
@@ -107,9 +114,20 @@ class Call(Generic[T]):
             undo(self._result)
         elif self._cancel is not None:
             self._cancel()
+            _pending.pop(self, None)
 
 
 def call(function: Callable[[Unpack[Args]], Awaitable[T]], *args: Unpack[Args]) -> T:
     """Make a `Call` that needs no rollback."""
     pending: Call[T] = Call()
     return pending.run(function, *args)
+
+
+def cancel_pending(error: Exception, delay: float) -> None:
+    """Cancel every call in progress, and raise `error` in its caller after `delay` seconds. For the I/O thread."""
+    running = asyncio.get_running_loop()
+    for pending, loop in _pending.copy().items():
+        if loop is running and pending._cancel is not None:
+            del _pending[pending]
+            pending._cancel()
+            loop.call_later(delay, pending._fail_cancelled, error)

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import threading
 import weakref
+from asyncio import sleep  # applications' tests replace asyncio.sleep
 
 from .._log import log
 from .._primitives.hold import KeyHold
+from .call import cancel_pending
 from .thread import on_exit
+
+WAITER_GRACE = 5.0  # seconds until a cancelled waiter gets its error; normally the process has ended by then
 
 # Not a WeakSet: its callback is Python code, which would swallow an exception from a signal handler.
 _holds: set[weakref.ref[KeyHold]] = set()
@@ -22,14 +26,22 @@ def release_at_exit(hold: KeyHold) -> None:
 async def _release_unused() -> None:
     """A daemon thread works until the process ends, so whatever it may be using is left to expire."""
     main = threading.main_thread()
-    others_run = any(
-        thread is not main and not thread.name.startswith("aioredlock_c") for thread in threading.enumerate()
-    )
+    others = [
+        each
+        for each in threading.enumerate()
+        if each is not main and not each.name.startswith("aioredlock_c")
+    ]
+    if all(
+        thread.daemon for thread in others
+    ):  # multiprocessing runs the exit handlers before it joins threads
+        # A lock that a daemon thread got now would stay locked, with its work cut off.
+        cancel_pending(RuntimeError("Cannot complete a lock operation: the program is exiting"), WAITER_GRACE)
+        await sleep(0)  # cancelled tasks leave their queues
     for reference in _holds.copy():
         hold = reference()
         if hold is None or hold.remaining() == 0:
             continue
-        if hold.thread == main.ident or (hold.thread is None and not hold.in_block and not others_run):
+        if hold.thread == main.ident or (hold.thread is None and not hold.in_block and not others):
             log.warning("lock %r was never released; it is now, at the end of the program", hold.key)
             hold.abandon()
 

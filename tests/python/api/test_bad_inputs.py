@@ -131,7 +131,7 @@ CONSTRUCTOR: dict[str, list[Kind]] = {
 LOCKS_OWN: dict[str, list[Kind]] = {
     "name": [
         Kind(TypeError, NO_TEXT.filter(lambda value: not isinstance(value, bytes)) | st.just(CLIENT), 60),
-        Kind(ValueError, st.sampled_from([b"", b"\xff", b"x" * 2049, 10**2048]), 4),
+        Kind(ValueError, st.sampled_from([b"", "\ud800", b"x" * 65537, "é" * 32769]), 4),
     ],
     "timeout": [Kind(TypeError, NO_NUMBER, 60), Kind(ValueError, TTL, 60)],
     "sleep": [Kind(TypeError, NO_NUMBER, 60), Kind(ValueError, BELOW_ZERO | NOT_FINITE, 60)],

@@ -88,7 +88,7 @@ def test_a_done_callback_that_raises_is_told_and_harms_nobody(run: Run, any_serv
         loop.set_exception_handler(lambda loop, context: told.append(context["exception"]))
         held = Redisson(redis, key=key)
         assert await held.acquire()
-        waiter: Any = Redisson(redis, key=key, retry_count=None)._acquire(-1.0)
+        waiter: Any = Redisson(redis, key=key, retry_count=None).__aenter__()
         waiter.send(None)  # as a scheduler of its own would
         waiter.add_done_callback(lambda done: 1 / 0)
         other = asyncio.create_task(Redisson(redis, key=key + "-2").acquire())
@@ -98,7 +98,7 @@ def test_a_done_callback_that_raises_is_told_and_harms_nobody(run: Run, any_serv
         assert await other is True
         with pytest.raises(StopIteration) as done:
             waiter.send(None)
-        assert done.value.value is True
+        await done.value.value.release()
         free(any_server, key + "-2")
 
     run(main, any_server)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import inspect
 import logging
 from pathlib import Path
@@ -81,3 +82,20 @@ def test_one_logger_without_handlers_of_its_own() -> None:
 def test_no_member_is_public_by_accident() -> None:
     public = {name for name in dir(aioredlock_c.Redisson) if not name.startswith("_")}
     assert public == {name for name in MEMBERS if not name.startswith("_")}
+
+
+@pytest.mark.parametrize(
+    ("module", "names"),
+    {
+        "lock": "Lock",
+        "redisson": "Redisson",
+        "semaphore": "Semaphore",
+        "owner": "label_locks",
+        "watching": "LockEvent watch_locks",
+        "exceptions": "LockError LockLostError LockNotAcquiredError LockNotOwnedError",
+        "sync": "LockError LockLostError LockNotAcquiredError LockNotOwnedError",
+    }.items(),
+)
+def test_import_paths(module, names):
+    for name in names.split():
+        assert getattr(importlib.import_module(f"aioredlock_c.{module}"), name) is getattr(aioredlock_c, name)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
 import pytest
+import redis
 from redis.asyncio import Redis
 
-from aioredlock_c import Lock, LockLostError, Redisson
+from aioredlock_c import Lock, LockLostError, Redisson, Semaphore, sync
 
 if TYPE_CHECKING:
     from typing_extensions import assert_type
@@ -64,3 +66,35 @@ def test_the_reason_of_a_loss_is_one_of_five() -> None:
     reason = LockLostError().reason
     assert reason is None
     assert_type(LockLostError().reason, Literal["expired", "limit", "refused", "deleted", "taken"] | None)
+
+
+def test_a_url_is_no_client() -> None:
+    with pytest.raises(TypeError):
+        Lock("redis://localhost", "k")  # type: ignore[arg-type]
+    with pytest.raises(TypeError):
+        Redisson("redis://localhost")  # type: ignore[call-overload]
+    with pytest.raises(TypeError):
+        Semaphore("redis://localhost", "k", 2)  # type: ignore[arg-type]
+    with pytest.raises(TypeError):
+        sync.Lock("redis://localhost", "k")  # type: ignore[arg-type]
+    with pytest.raises(TypeError):
+        sync.Semaphore("redis://localhost", "k", 2)  # type: ignore[arg-type]
+
+
+def test_a_misspelt_option() -> None:
+    with pytest.raises(TypeError, match="Lock.*timeuot"):
+        Lock(CLIENT, "k", timeuot=5)  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="Semaphore.*timeuot"):
+        Semaphore(CLIENT, "k", 2, timeuot=5)  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="Semaphore.*timeuot"):
+        sync.Semaphore(redis.Redis(port=1), "k", 2, timeuot=5)  # type: ignore[arg-type]
+
+
+def test_attributes_have_types() -> None:
+    lock, threaded = Lock(CLIENT, "k"), sync.Lock(redis.Redis(port=1), "k")
+    assert_type(lock.timeout, float | None)
+    assert_type(threaded.timeout, float | None)
+    lock.timeout = timedelta(seconds=5)
+    assert lock.timeout == 5
+    with pytest.raises(TypeError):
+        threaded.timeout = "5"  # type: ignore[assignment]

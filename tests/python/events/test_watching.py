@@ -159,14 +159,13 @@ def test_of_one_class_or_one_client(run: Run, any_server: Server, key: str) -> N
     assert counts == {None: 9, Lock: 7, Own: 1, Redisson: 1, sync.Lock: 2, OwnSync: 1, sync.Semaphore: 1}
 
 
-def test_nothing_is_left_where_nobody_watches(run: Run, any_server: Server, key: str) -> None:
-    """So it costs nothing."""
-    before = dict(vars(BaseLock)), dict(vars(Semaphore))
-    stops = [watch_locks(print), watch_locks(print, Lock)]
-    assert before != (dict(vars(BaseLock)), dict(vars(Semaphore)))
-    for stop in stops:
-        stop()
-    assert before == (dict(vars(BaseLock)), dict(vars(Semaphore)))
+def test_no_class_is_modified() -> None:
+    classes = BaseLock, Lock, Semaphore, *SYNC
+    before = [dict(vars(each)) for each in classes]
+    stop = watch_locks(print)
+    during = [dict(vars(each)) for each in classes]
+    stop()
+    assert during == before
 
 
 def test_who_has_stopped_is_told_nothing_more(run: Run, any_server: Server, key: str) -> None:

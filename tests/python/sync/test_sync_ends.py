@@ -305,7 +305,9 @@ with Lock(client, key):
 def test_the_end_of_a_program(any_server: Server, key: str, how: str) -> None:
     begin = time.monotonic()
     run_clean(HEAD + ENDS[how], any_server.port, key)
-    if "daemon" in how:  # the thread may work until the process ends, so its lease is left to expire
+    if (
+        how == "held by a daemon thread"
+    ):  # the thread may work until the process ends, so its lease is left to expire
         any_server.admin().delete(key)
     assert not any_server.admin().exists(key)
     assert time.monotonic() - begin < 10
