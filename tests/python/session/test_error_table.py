@@ -21,6 +21,9 @@ from aioredlock_c import LockNotOwnedError, Redisson
 
 ROOT = Path(__file__).parents[3]
 EX = 1.5  # seconds
+# A stale connection is replaced within the lease. That takes three handshakes, because the scripted server disconnects
+# on both queue probes, and all replies of a row share one loop. Under sanitizers, EX leaves too little time.
+EX_WITH_RECONNECT = 7.5
 AGAIN = 0.15  # seconds: TTL / 10
 
 # How real servers word what the table names.
@@ -98,6 +101,7 @@ class Wire:
     text: str
     verb: str  # the verb that gets the error, once
     queue: bool = False  # the server has one
+    ex: float = EX
     ready: bool = False
     erred: list[Asked] = field(default_factory=list)
     error: BaseException | None = None
@@ -111,13 +115,13 @@ class Wire:
     async def play(self, key: str, steps: Callable[[], Coroutine[Any, Any, None]]) -> None:
         with ScriptedServer(self.script, queue=self.queue) as self.server:
             # With so patient a client nothing ends since the machine is busy.
-            client = client_to(self.server, retry=Retry(ConstantBackoff(5), 2))
+            client = client_to(self.server, retry=Retry(ConstantBackoff(5), 2), socket_timeout=5)
             # The first use of a script sends its text. A wrong login is a mistake until a server has served.
             if self.text.startswith(("NOSCRIPT", "NOAUTH", "WRONGPASS", "DENIED")):
                 async with Redisson(client, key=f"{key}-first") as first:
                     await first.extend(30)
             self.ready = True
-            self.lock = Redisson(client, key=key, ex=EX, stall_limit=0)  # no standby thread renews it
+            self.lock = Redisson(client, key=key, ex=self.ex, stall_limit=0)  # without the watchdog
             await steps()
             if self.lock.is_locked():
                 await self.lock.release()
@@ -219,10 +223,11 @@ CHECKS: dict[str, tuple[str, Callable[[Wire, str, str], Coroutine[Any, Any, None
 @pytest.mark.wall_clock
 def test_an_error_reply_does_what_the_table_says(key: str, outcome: str, verb: str) -> None:
     name, check = CHECKS[verb]
+    ex = EX_WITH_RECONNECT if outcome == "stale" else EX
 
     async def main() -> None:
         texts = [text for reply in OUTCOMES[outcome] for text in [TEXTS[reply], *MORE.get(reply, [])]]
-        await asyncio.gather(*(check(Wire(text, name), key, CELLS[outcome, name]) for text in texts))
+        await asyncio.gather(*(check(Wire(text, name, ex=ex), key, CELLS[outcome, name]) for text in texts))
 
     asyncio.run(main())
 
