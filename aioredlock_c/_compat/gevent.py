@@ -19,8 +19,9 @@ import sys
 import threading
 import types
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Literal, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, ClassVar, Literal, TypeAlias, TypeVar
 
+from .._core import _fork_generation
 from .cpython import start_thread
 
 if TYPE_CHECKING:
@@ -115,8 +116,36 @@ class NativeThreadLoop(asyncio.AbstractEventLoop):
         return await getaddrinfo(host, port, **hints)
 
 
+class _Worker:
+    """A reusable system thread for code that uses patched sockets.
+
+    gevent and eventlet create a hub in each thread that uses such a socket, and never close its file descriptors.
+    """
+
+    _idle: ClassVar[dict[int, list[_Worker]]] = {}  # by fork generation
+
+    def __init__(self, idle: list[_Worker]) -> None:
+        self._jobs: list[Callable[[], None]] = []
+        self._no_job = native_lock()
+        self._no_job.acquire()
+        _native_threads().start_new_thread(self._serve, (idle,))
+
+    @classmethod
+    def run(cls, job: Callable[[], None]) -> None:
+        """Run `job` on an idle worker, or on a new one. Only the watchdog thread calls this."""
+        idle = cls._idle.setdefault(_fork_generation(), [])
+        worker = idle.pop() if idle else cls(idle)
+        worker._jobs.append(job)
+        worker._no_job.release()
+
+    def _serve(self, idle: list[_Worker]) -> None:
+        while self._no_job.acquire():
+            self._jobs.pop()()
+            idle.append(self)
+
+
 async def in_thread(work: Callable[[], T], undo: Callable[[T], object], *, native: bool = False) -> T:
-    """Run a blocking function on a new daemon thread and return its result.
+    """Run a blocking function on a daemon thread and return its result.
 
     The loop's executor is no alternative: it may be saturated, and it shuts down before the exit handlers run.
 
@@ -153,9 +182,13 @@ async def in_thread(work: Callable[[], T], undo: Callable[[T], object], *, nativ
         except RuntimeError:
             undo(result)
 
-    native = native or isinstance(loop, NativeThreadLoop)
-    # Unlike Thread.start(), this does not block the loop until the thread runs.
-    (_native_threads() if native else _thread).start_new_thread(run, ())
+    # Unlike Thread.start(), none of these blocks the loop until the thread runs.
+    if native:
+        _native_threads().start_new_thread(run, ())
+    elif are_greenlets() and isinstance(loop, NativeThreadLoop):
+        _Worker.run(run)
+    else:
+        _thread.start_new_thread(run, ())
     try:
         return await future
     except asyncio.CancelledError:

@@ -106,3 +106,27 @@ print(messages[0])
     before = "from aioredlock_c._compat.gevent import _unpatched; native_sleep = _unpatched('time').sleep\n"
     message = run_fresh(source, any_server, key, before=before, library=library)
     assert message.startswith("synchronous locks were stalled") and "asyncio" not in message
+
+
+@pytest.mark.parametrize("library", ["gevent", "eventlet"])
+def test_the_watchdogs_connections_leak_no_hubs(any_server, key, library):
+    source = """
+import psutil
+from aioredlock_c._core import _sessions
+from aioredlock_c._session import watchdog
+
+async def reconnect(route):
+    for _ in range(30):
+        (await route.connect()).transport.abort()
+        await asyncio.sleep(0)
+        open_files.append(psutil.Process().num_fds())
+
+open_files = []
+with Lock(client, key):
+    until(lambda: watchdog._service._watchdog)
+    loop = watchdog._service._watchdog._loop
+    loop.call_soon_threadsafe(loop.create_task, reconnect(_sessions()[0].route))
+    until(lambda: len(open_files) == 30)
+assert open_files[-1] - open_files[0] < 20, open_files
+"""
+    run_fresh(source, any_server, key, library=library)
