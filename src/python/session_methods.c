@@ -101,12 +101,12 @@ static PyObject *session_redirected(PyObject *self, PyObject *args)
     arl_ns now = clock_now();
     unsigned request;
     PyObject *reply;
-    long value = 0;
+    long long value = 0;
 
     if (!PyArg_ParseTuple(args, "IO:_redirected", &request, &reply))
         return NULL;
     if (reply != Py_None)
-        value = PyLong_AsLong(reply);
+        value = PyLong_AsLongLong(reply);
     if (value == -1 && PyErr_Occurred())
         return NULL;
     /* No effect if the connection has broken meanwhile. */
