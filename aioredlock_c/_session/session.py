@@ -111,7 +111,7 @@ class Session(Core, asyncio.BufferedProtocol):
     # ---- the timer ----
 
     @property
-    def _due(self) -> float:
+    def _due(self) -> float:  # type: ignore[override]  # read-only
         """The timer's deadline on the loop's clock, for `testing.server()`."""
         return self.loop.time() + (self._timer_deadline - clock.monotonic())
 

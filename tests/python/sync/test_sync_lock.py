@@ -29,7 +29,8 @@ from support.tls import NAME, relay
 from support.waiting import eventually
 
 import aioredlock_c
-from aioredlock_c import LockError, LockLostError, sync
+from aioredlock_c import LockError, LockLostError
+from aioredlock_c._portal.thread import submit
 from aioredlock_c.sync import Lock
 
 
@@ -258,7 +259,7 @@ class Job:
 @pytest.mark.parametrize("thread_local", [True, False])
 def test_a_finalizer_on_the_thread_of_the_locks(client: redis.Redis, key: str, thread_local: bool) -> None:
     Job(Lock(client, key, thread_local=thread_local))
-    sync._loop().call_soon_threadsafe(gc.collect)
+    submit(gc.collect)
     with Lock(client, key, blocking_timeout=5):
         pass
 
