@@ -44,7 +44,7 @@ async def measure(kind: Kind, at: Endpoints, name: str, reconnects: int) -> None
     """Print the resources in use before and after the reconnects, as JSON."""
     logging.disable(logging.WARNING)
     connector.SPACING = outage.SPREAD = 0.0001  # reconnect without backoff
-    sentinel.HEARD = 0  # the log of recent commands would grow with the speed of the machine
+    sentinel.RELEASE_REPLAY_WINDOW = 0  # the log of recent commands would grow with the machine's speed
     # Most libraries would load the system's CAs for each connection.
     os.environ["SSL_CERT_FILE"] = at.authority
     depth, process = CallDepth(), psutil.Process()
