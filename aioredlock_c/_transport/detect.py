@@ -142,7 +142,7 @@ def _warn_of_encoding(encoding: str) -> None:
 # ---- routes ----
 
 
-def route_of(client: Client, pool: object) -> Route:
+def route_of(client: object, pool: object) -> Route:
     """Create the route for a result of `pool_for`, without connecting.
 
     Raises:
@@ -151,7 +151,8 @@ def route_of(client: Client, pool: object) -> Route:
     client = effective_client(client)
     if isinstance(client, Relay):
         return client._route
-    pool = cast(Pool, pool)  # an unknown library version may differ, which raises AttributeError below
+    # pools_of has checked the client. An unknown library version raises AttributeError below.
+    client, pool = cast(Client, client), cast(Pool, pool)
     try:
         if _is_fakeredis(pool.connection_class):
             return RelayRoute(functools.partial(_execute, client))

@@ -6,12 +6,12 @@ Most pools raise an error when they are exhausted, in the application's commands
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 import weakref
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from .._core import _fork_generation
 from .errors import is_outage, retold
 from .redis_py import max_connections, pool_or_client
 
@@ -28,9 +28,8 @@ class _Limiter:
     def __init__(self, client: object) -> None:
         share = int((max_connections(client) or ASSUMED_POOL_SIZE) * POOL_SHARE)
         self._size = max(1, min(share, MAX_CONCURRENT_QUERIES))
-        self._outage: Exception | None = (
-            None  # the result of the latest call, if it could not reach the server
-        )
+        # The error of the latest call, if it could not reach the server.
+        self._outage: Exception | None = None
 
     def _record_failure(self, error: Exception) -> None:
         # A copy, because the traceback would keep the pool alive.
@@ -119,7 +118,7 @@ def task_limiter(client: object, node: object) -> TaskLimiter:
 def thread_limiter(client: object, node: object) -> ThreadLimiter:
     """Return this process's limiter for the client's pool. On a cluster, `node` identifies the pool."""
     pool = pool_or_client(client)
-    key = id(pool), node, os.getpid()
+    key = id(pool), node, _fork_generation()
     limiter = _thread_limiters.get(key)
     if limiter is None:
         weakref.finalize(pool, _thread_limiters.pop, key, None).atexit = False

@@ -13,6 +13,9 @@ from .redis_py import COMMAND_METHODS, LIBRARIES, execute_methods, pool_or_clien
 
 _PASS_KEYS_UNCHANGED = frozenset({*LIBRARIES, "fakeredis"})
 
+# By id(). Every query checks its client, so the usual result is cached.
+_library_functions: dict[int, FunctionType] = {}
+
 # Pools with a client that has rewritten a key, by id(). All clients of a pool share one session.
 _rewriting_pools: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
 
@@ -21,7 +24,9 @@ def overrides_commands(client: object) -> bool:
     """Tell whether a subclass, a patch or a proxy can change the client's commands."""
     for name in COMMAND_METHODS:
         method = getattr(client, name, None)
-        if method is not None and not _is_library_code(method):
+        if method is None or (type(method) is MethodType and id(method.__func__) in _library_functions):
+            continue
+        if not _is_library_code(method):
             return True
     return False
 
@@ -55,4 +60,7 @@ def verbatim_executor(client: Client) -> Callable[..., object]:
 
 def _is_library_code(method: object) -> bool:
     function = without_tracing(method)
-    return type(function) is FunctionType and package_of(function) in _PASS_KEYS_UNCHANGED
+    if type(function) is not FunctionType or package_of(function) not in _PASS_KEYS_UNCHANGED:
+        return False
+    _library_functions[id(function)] = function
+    return True

@@ -12,9 +12,9 @@ import math
 import time
 import weakref
 from asyncio import sleep  # the application's tests may replace asyncio.sleep
-from collections.abc import Callable
 
 from .._compat import asyncio as compat
+from .._core import _monotonic
 from .._log import log
 from .clients import Client
 from .detect import effective_client, encoding_of
@@ -45,7 +45,7 @@ async def resolve_key(client: Client, name: str | bytes, timeout: float) -> str:
     """
     if not may_rewrite_keys(effective_client(client)):
         return _decoded(effective_client(client), name)
-    backoff = _Backoff(client, timeout, asyncio.get_running_loop().time)
+    backoff = _Backoff(client, timeout)
     while True:
         limit = max(backoff.remaining(), MIN_ATTEMPT_TIME) if 0 < timeout < math.inf else None
         try:
@@ -63,7 +63,7 @@ def resolve_key_sync(client: Client, name: str | bytes, timeout: float) -> str:
     """Like `resolve_key`, on the calling thread. Only the client's own timeouts end an attempt."""
     if not may_rewrite_keys(effective_client(client)):
         return _decoded(effective_client(client), name)
-    backoff = _Backoff(client, timeout, time.monotonic)
+    backoff = _Backoff(client, timeout)
     while True:
         try:
             return _resolved(client, name, send_sync(client, written_key(name)))
@@ -76,14 +76,13 @@ def resolve_key_sync(client: Client, name: str | bytes, timeout: float) -> str:
 class _Backoff:
     """Decides whether and when to repeat a failed attempt."""
 
-    def __init__(self, client: Client, timeout: float, clock: Callable[[], float]) -> None:
-        self._client, self._clock = client, clock
-        self._deadline = clock() + timeout
-        self._sleep_budget = timeout  # ends the wait even if a test has frozen the clock
+    def __init__(self, client: Client, timeout: float) -> None:
+        self._client = client
+        self._deadline = _monotonic() + timeout
         self._delay = FIRST_RETRY_DELAY
 
     def remaining(self) -> float:
-        return min(self._deadline - self._clock(), self._sleep_budget)
+        return self._deadline - _monotonic()
 
     def delay_after(self, error: Exception) -> float | None:
         """Return the seconds to sleep before the next attempt, or None to give up."""
@@ -92,7 +91,6 @@ class _Backoff:
             return None
         delay = min(compat.jitter.uniform(self._delay / 2, self._delay), remaining)
         self._delay = min(self._delay * 2, MAX_RETRY_DELAY)
-        self._sleep_budget -= delay
         return delay
 
     def _is_transient(self, error: Exception) -> bool:

@@ -24,6 +24,7 @@ from .errors import failed_to_connect, is_outage, names_of
 from .limiter import task_limiter, thread_limiter
 from .redact import hidden
 from .relay import Relay
+from .resp import Address
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -79,7 +80,7 @@ if operation == 'FENCE' then return fence(ARGV[2], ARGV[3], ARGV[4]) end
 _REWRITTEN_SHA = hashlib.sha1(_REWRITTEN.encode(), usedforsecurity=False).hexdigest()
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Query(Generic[T_co]):
     """A request about one lock, for `send` or `send_sync`.
 
@@ -135,108 +136,132 @@ async def send(client: Client, query: Query[T]) -> T:
     Raises:
         Exception: the client's own errors, without credentials.
     """
-    request, handled = _Request(effective_client(client), query), sys.exc_info()[1]
+    request = _request_for(effective_client(client), query)
+    return await task_limiter(request.client, request.node).run(request.send)
 
-    async def attempts() -> T:
+
+def send_sync(client: Client, query: Query[T]) -> T:
+    """Like `send`, on the calling thread. Only the client's own timeouts apply. Requires `can_send_sync(client)`."""
+    request = _request_for(client, query)
+    return thread_limiter(client, request.node).run(request.send_sync)
+
+
+def _request_for(client: Client, query: Query[T]) -> _Request[T]:
+    verb = query.command[0]
+    if may_rewrite_keys(client) or (verb == "GET" and redis_py.always_decodes(client)):
+        return _ScriptRequest(client, query, (query.name, *query.operation))
+    node = address_of(client, query.name) if is_cluster(client) else None
+    if verb != "EVAL" and (node or (verb == "GET" and redis_py.caches_replies(client))):
+        return _Request(client, query, ("EVAL", _READ_PRIMARY, "1", query.name, verb), node)
+    return _Request(client, query, query.command, node)
+
+
+class _Request(Generic[T]):
+    """A query as one command.
+
+    Attributes:
+        node: the key's cluster node, if it is known. Each node has its own pool and its own outages.
+    """
+
+    def __init__(
+        self, client: Client, query: Query[T], arguments: Sequence[Argument], node: Address | None = None
+    ) -> None:
+        self.client, self.node, self._query = client, node, query
+        self._arguments = [each if each.isascii() else _encode_binary(client, each) for each in arguments]
+
+    async def send(self) -> T:
+        handled = sys.exc_info()[1]
         for limit in QUERY_TIMEOUT, RETRY_TIMEOUT:
             try:
                 async with timeout(limit):
-                    return await request.execute()
+                    if is_blocking(self.client):
+                        return self._parse(await in_thread(self._execute_sync, lambda reply: None))
+                    return self._parse(await self._execute())
             except Exception as error:
                 failure = error
             if not is_outage(failure):
                 break
         if type(failure) is asyncio.TimeoutError:
-            failure = redis_py.errors_of(type(request.client)).TimeoutError("the server does not answer")
-        raise hidden(failure, await _credentials(request.client), handled)
+            failure = redis_py.errors_of(type(self.client)).TimeoutError("the server does not answer")
+        raise hidden(failure, await _credentials(self.client), handled)
 
-    return await task_limiter(request.client, request.node).run(attempts)
-
-
-def send_sync(client: Client, query: Query[T]) -> T:
-    """Like `send`, on the calling thread. Only the client's own timeouts apply. Requires `can_send_sync(client)`."""
-    request = _Request(client, query)
-
-    def attempts() -> T:
+    def send_sync(self) -> T:
         for _ in range(2):
             try:
-                return request.execute_sync()
+                return self._parse(self._execute_sync())
             except Exception as error:
                 failure = error
             if not is_outage(failure) or failed_to_connect(failure):
                 break
-        raise hidden(failure, _credentials_sync(client), sys.exc_info()[1])
-
-    return thread_limiter(client, request.node).run(attempts)
-
-
-class _Request(Generic[T]):
-    """A query in the form that one client needs."""
-
-    def __init__(self, client: Client, query: Query[T]) -> None:
-        self.client, self._query = client, query
-        self._uses_evalsha = may_rewrite_keys(client) or (
-            query.command[0] == "GET" and redis_py.always_decodes(client)
-        )
-        self._is_cluster = is_cluster(client)
-        # Each node has its own pool and its own outages. The node of a rewritten key is not known.
-        self.node = address_of(client, query.name) if is_cluster(client) and not self._uses_evalsha else None
-
-    def execute_sync(self) -> T:
-        for load in self._script_loaders() if self._uses_evalsha else ():
-            with _suppress_error("NoScriptError"):
-                return self._parse(self._call())
-            with _suppress_error("ResponseError"):
-                load()
-        return self._parse(self._call())
-
-    async def execute(self) -> T:
-        if is_blocking(self.client):
-            return await in_thread(self.execute_sync, lambda result: None)
-        for load in self._script_loaders() if self._uses_evalsha else ():
-            with _suppress_error("NoScriptError"):
-                return self._parse(await awaitable_reply(self._call()))
-            with _suppress_error("ResponseError"):
-                await awaitable_reply(load())
-        return self._parse(await awaitable_reply(self._call()))
+        raise hidden(failure, _credentials_sync(self.client), sys.exc_info()[1])
 
     def _call(self) -> object:
-        client, query = self.client, self._query
-        if self._uses_evalsha:
-            evalsha = getattr(client, "evalsha", None) or functools.partial(client.execute_command, "EVALSHA")
-            return evalsha(_REWRITTEN_SHA, 1, *map(self._argument, (query.name, *query.operation)))
-        command, verb = query.command, query.command[0]
-        if verb != "EVAL" and (self._is_cluster or (verb == "GET" and redis_py.caches_replies(client))):
-            command = "EVAL", _READ_PRIMARY, "1", query.name, verb
-        decodes = verb == "GET" and redis_py.settings_of(client).get("decode_responses")
-        return client.execute_command(
-            *map(self._argument, command), **(redis_py.RAW_REPLY if decodes else {})
-        )
+        if self._query.command[0] == "GET" and redis_py.settings_of(self.client).get("decode_responses"):
+            return self.client.execute_command(*self._arguments, **redis_py.RAW_REPLY)
+        return self.client.execute_command(*self._arguments)
 
-    def _script_loaders(self) -> list[Callable[[], object]]:
-        """List the ways to load the script, in the order to try them. EVAL needs no SCRIPT LOAD permission."""
-        run = functools.partial(self.client.execute_command, "EVAL", _REWRITTEN)
-        with_key = functools.partial(run, 1, self._argument(self._query.name), "LOAD")
-        if self._is_cluster:  # the key leads to the wrong node if the client does not rewrite EVAL
-            return [with_key, functools.partial(run, 0, "LOAD", target_nodes="primaries")]
-        return [functools.partial(run, 0, "LOAD"), with_key]  # an ACL may forbid the key; a proxy may need it
+    def _execute_sync(self) -> object:
+        return self._call()
 
-    def _argument(self, value: Argument) -> Argument:
-        """Encode a binary name, which the client would reject. Text stays text, for clients that prepend a prefix."""
-        if isinstance(value, str) and not value.isascii():
-            encoding = encoding_of(self.client)
-            try:
-                value.encode(encoding)
-            except UnicodeEncodeError:
-                return value.encode(encoding, "surrogateescape")
-        return value
+    async def _execute(self) -> object:
+        return await awaitable_reply(self._call())
 
     def _parse(self, reply: object) -> T:
         if isinstance(reply, str):
             reply = reply.encode(encoding_of(self.client), "surrogateescape")
-        if self._uses_evalsha and isinstance(reply, bytes):
-            reply = unquote_to_bytes(reply)
         return self._query.parse(reply)
+
+
+class _ScriptRequest(_Request[T]):
+    """A query as a call of the `_REWRITTEN` script, which is loaded on demand."""
+
+    def _call(self) -> object:
+        evalsha = getattr(self.client, "evalsha", None) or functools.partial(
+            self.client.execute_command, "EVALSHA"
+        )
+        return evalsha(_REWRITTEN_SHA, 1, *self._arguments)
+
+    def _execute_sync(self) -> object:
+        with _suppress_error("NoScriptError"):
+            return self._call()
+        load, fallback = self._script_loaders()
+        with _suppress_error("ResponseError"):
+            load()
+            return self._call()
+        fallback()
+        return self._call()
+
+    async def _execute(self) -> object:
+        with _suppress_error("NoScriptError"):
+            return await super()._execute()
+        load, fallback = self._script_loaders()
+        with _suppress_error("ResponseError"):
+            await awaitable_reply(load())
+            return await super()._execute()
+        await awaitable_reply(fallback())
+        return await super()._execute()
+
+    def _parse(self, reply: object) -> T:
+        return self._query.parse(unquote_to_bytes(reply) if isinstance(reply, str | bytes) else reply)
+
+    def _script_loaders(self) -> list[Callable[[], object]]:
+        """Return two ways to load the script, in the order to try them. EVAL needs no SCRIPT LOAD permission."""
+        run = functools.partial(self.client.execute_command, "EVAL", _REWRITTEN)
+        with_key = functools.partial(run, 1, self._arguments[0], "LOAD")
+        if is_cluster(self.client):  # the key leads to the wrong node if the client does not rewrite EVAL
+            return [with_key, functools.partial(run, 0, "LOAD", target_nodes="primaries")]
+        return [functools.partial(run, 0, "LOAD"), with_key]  # an ACL may forbid the key; a proxy may need it
+
+
+def _encode_binary(client: Client, value: Argument) -> Argument:
+    """Encode a binary name, which the client would reject. Text stays text, for clients that prepend a prefix."""
+    if isinstance(value, str):
+        encoding = encoding_of(client)
+        try:
+            value.encode(encoding)
+        except UnicodeEncodeError:
+            return value.encode(encoding, "surrogateescape")
+    return value
 
 
 @contextlib.contextmanager

@@ -424,9 +424,8 @@ def parser_has_data(connection: Connection) -> bool:
     has_data = getattr(getattr(connection._parser, "_reader", None), "has_data", None)
     if has_data is not None:  # hiredis and libvalkey
         return bool(has_data())
-    return bool(
-        getattr(getattr(connection._parser, "_buffer", None), "length", 0)
-    )  # aioredis without hiredis
+    buffer = getattr(connection._parser, "_buffer", None)  # aioredis without hiredis
+    return bool(getattr(buffer, "length", 0))
 
 
 def streams_of(connection: Connection) -> Streams | None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 from .._compat.asyncio import start_task
 from .._core import Session
@@ -132,8 +131,8 @@ class _Transport(asyncio.Transport):
     abort = close
 
 
-def _encode(name: str, reply: Any) -> bytes:
-    """A reply as the server sends it. Raises TypeError for one that the command cannot have."""
+def _encode(name: str, reply: object) -> bytes:
+    """Convert the client's result to RESP. Raises TypeError for a result that the command cannot have."""
     if name == "SET":
         if reply is None:
             return b"$-1\r\n"

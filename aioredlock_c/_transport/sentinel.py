@@ -16,7 +16,7 @@ from collections import deque
 from dataclasses import dataclass
 
 from .._compat.asyncio import jitter
-from .._core import Session
+from .._core import Session, _monotonic
 from .._log import log, printable
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
 from .redis_py import Connection, SentinelPool, SyncConnection, forced_primary_host
@@ -37,11 +37,10 @@ class _Failover:
 
     def __init__(self, old: Address | None, new: Address) -> None:
         self.old, self.new = old, new
-        self._clock = asyncio.get_running_loop().time  # the session's loop may have another clock
-        self._propagated_at = self._clock() + PROPAGATION_TIME
+        self._propagated_at = _monotonic() + PROPAGATION_TIME
 
     def is_recent(self) -> bool:
-        return self._clock() < self._propagated_at
+        return _monotonic() < self._propagated_at
 
 
 @dataclass(frozen=True)
@@ -80,7 +79,7 @@ class SentinelRoute(DirectRoute):
             sentinel.reply_timeout = SENTINEL_REPLY_TIMEOUT
         self._session: weakref.ref[Session] | None = None
         self._failover: _Failover | None = None
-        self._recent_writes: deque[tuple[float, bytes]] = deque()  # with the time on the session's loop
+        self._recent_writes: deque[tuple[float, bytes]] = deque()  # each with its time
         self._failures = 0  # consecutive failed subscriptions
 
     # ---- connecting ----
@@ -89,12 +88,12 @@ class SentinelRoute(DirectRoute):
         return super().make_connection(connection_pool=self, **overrides)
 
     async def dial(self, session: Session) -> Link:
-        link, clock = await self.connect(), asyncio.get_running_loop().time
+        link = await self.connect()
         # Set now, because a failover may be announced before the session takes the link.
         self._session, self.address = weakref.ref(session), link.address
 
         def record_and_write(data: bytes) -> None:
-            writes, now = self._recent_writes, clock()
+            writes, now = self._recent_writes, _monotonic()
             while writes and writes[0][0] < now - RELEASE_REPLAY_WINDOW:
                 writes.popleft()
             writes.append((now, data))
