@@ -136,8 +136,31 @@ def test_a_semaphore(run: Run, cluster: Cluster, name: str) -> None:
 
         await asyncio.gather(*(work() for _ in range(20)))
         assert most == 3
-        assert len(nodes_of(client)) == (1 if "{" in name else 3)
+        # A stall or a recent failover can add a session, so the number of sessions is not fixed.
+        owners = {cluster.owner(client.keyslot(f"{name}:permit-{i}")).port for i in (1, 2, 3)}
+        assert owners <= {node.address[1] for node in nodes_of(client)}
         await aioredlock_c.aclose(client)
+        await close_client(client)
+
+    run(main)
+
+
+def test_a_failed_first_slot_lookup_leaves_no_session_on_the_startup_node(run, cluster):
+    failures = [redis.TimeoutError()]
+
+    class Client(redis.asyncio.RedisCluster):
+        async def initialize(self, *arguments, **options):
+            if failures:
+                raise failures.pop()
+            return await super().initialize(*arguments, **options)
+
+    async def main():
+        owner = cluster.owner(call(cluster.primaries[0], "CLUSTER KEYSLOT", "located"))
+        client = Client(host=HOST, port=another(cluster, owner).port)
+        node = detect.pool_for(client, "located", None)
+        for _ in range(2):
+            await node.locate(30)
+        assert node.address == (HOST, owner.port)
         await close_client(client)
 
     run(main)

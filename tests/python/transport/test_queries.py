@@ -16,6 +16,7 @@ from support.waiting import eventually
 from aioredlock_c import Lock, Relay, testing
 from aioredlock_c._transport.limiter import thread_limiter
 from aioredlock_c._transport.queries import (
+    _request_for,
     can_send_sync,
     fencing_token,
     key_exists,
@@ -57,6 +58,12 @@ def test_binary_names_and_values(run, at, kind, key, options):
             assert 0 < await query(fence) < await query(fence)
 
     run(main)
+
+
+def test_a_client_side_cache_is_bypassed(any_server, key):
+    cache = pytest.importorskip("redis.cache")
+    client = redis.Redis(any_server.host, any_server.port, protocol=3, cache_config=cache.CacheConfig())
+    assert _request_for(client, key_value(key))._arguments[0] == "EVAL"  # a real cache needs Redis 7.4
 
 
 @pytest.mark.parametrize("size", [1, 4, 100])
