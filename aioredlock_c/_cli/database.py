@@ -10,7 +10,7 @@ from redis.asyncio import Redis
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS, key_slot
 from redis.exceptions import NoPermissionError, ResponseError
 
-from .._session.probe import queue_of
+from .._keys import queue_key
 from .node import Address, Command, Node, Reply, expect, redirect_in
 from .output import CommandError
 from .urls import describe_error
@@ -81,7 +81,7 @@ class Database:
 
     def queue_key(self, name: str) -> bytes:
         """Return the key of a lock's queue."""
-        return self.encode(queue_of(name, self.is_cluster))
+        return self.encode(queue_key(name, self.is_cluster))
 
     def describe(self, error: Exception) -> str:
         """Describe an error without credentials."""

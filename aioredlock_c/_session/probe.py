@@ -6,6 +6,7 @@ import asyncio
 import re
 import secrets
 
+from .._keys import queue_key
 from .._log import log, printable
 from .._transport.base import Route
 from .._transport.errors import forbids_scripts
@@ -92,7 +93,7 @@ async def can_queue(link: Link, route: Route, name: str, queue: bool) -> int | N
 
 
 def _commands(name: str, channel: int, cluster: bool, queue: bool) -> list[list[str | int]]:
-    waiters_key = queue_of(name, cluster)
+    waiters_key = queue_key(name, cluster)
     scratch_key = f"{waiters_key}:{channel:016x}"
     if not queue:
         return [["EVAL", CAN_RENEW, 1, scratch_key]]
@@ -106,10 +107,3 @@ def _commands(name: str, channel: int, cluster: bool, queue: bool) -> list[list[
         ["HELLO", 3],
         [subscribe, channel_name],
     ]
-
-
-def queue_of(name: str, cluster: bool) -> str:
-    """The key of a lock's queue, as src/resp/format.c has it."""
-    if not cluster or re.match(r"[^{]*\{[^}]+\}", name):
-        return f"{name}:arl-queue"
-    return name if "}" in name else f"{{{name}}}:arl-queue"

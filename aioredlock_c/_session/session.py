@@ -17,6 +17,7 @@ from .. import _process
 from .._compat import clock
 from .._compat.asyncio import report
 from .._compat.cpython import leak
+from .._compat.streams import unread_data
 from .._core import Lock, _session_of
 from .._core import Session as Core
 from .._log import log, printable
@@ -182,7 +183,7 @@ class Session(Core, asyncio.BufferedProtocol):
         """Make the session the connection's protocol."""
         reader, transport = link.reader, link.transport
         # After EOF the stream protocol leaves the transport half open, and we would never be notified.
-        if reader is not None and (reader._buffer or reader.at_eof() or transport.is_closing()):
+        if reader is not None and (unread_data(reader) or reader.at_eof() or transport.is_closing()):
             transport.abort()
             raise self.route.errors.ConnectionError(
                 "The server closed the connection or sent unexpected data during the handshake"

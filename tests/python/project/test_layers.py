@@ -196,7 +196,7 @@ FLOORS = [
     {"fence"},
     {"_session", "_portal"},
     {"_transport", "losses"},
-    {"arguments", "exceptions", "_log", "owner"},
+    {"arguments", "exceptions", "_keys", "_log", "owner"},
     {"_background"},
     {"_process"},
     {"_compat"},

@@ -12,7 +12,7 @@ from support.scripted_server import CLOSE, GOOD, Asked, ScriptedServer
 from support.servers import Server, found_binaries, running_server
 
 from aioredlock_c import Redisson, Relay
-from aioredlock_c._session.probe import queue_of
+from aioredlock_c._keys import queue_key
 
 NO_LUA = b"-ERR Could not find scripting engine 'lua'\r\n"
 
@@ -97,7 +97,7 @@ def test_who_has_no_scripts_grants_nothing(run: Run, key: str) -> None:
 
 @pytest.mark.parametrize("name", ["a", "a{b}", "{}a", "a}", "a}b{c}", "{a", "a{}{b}", "{{a}}"])
 def test_a_queue_is_in_the_slot_of_its_lock(name: str) -> None:
-    waiters = queue_of(name, cluster=True)
+    waiters = queue_key(name, cluster=True)
     assert key_slot(waiters.encode()) == key_slot(name.encode())
     assert (waiters == name) is (name in ("a}", "{}a", "a{}{b}"))  # no other name would be there
-    assert queue_of(name, cluster=False) == f"{name}:arl-queue"
+    assert queue_key(name, cluster=False) == f"{name}:arl-queue"
