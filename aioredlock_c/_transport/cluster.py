@@ -121,7 +121,8 @@ class NodeRoute(DirectRoute):
 
     async def send(self, command: bytes) -> int:
         (parsed,) = split(command)
-        reply = await awaited(verbatim_executor(self._live_node().live_client()), *parsed)
+        execute = verbatim_executor(self._live_node().live_client())
+        reply = await awaited(execute, *cluster_client.routable(parsed))
         if parsed.released is not None:  # the client may have sent it twice, so the reply proves no loss
             return 1
         if parsed.verb == "SET":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol, cast
 
 from .._compat.asyncio import jitter
@@ -151,6 +151,14 @@ def _connect_hook(client: ClusterClient) -> Callable[[Connection], object]:
 
 
 # ---- the slot map ----
+
+
+def routable(command: Iterable[str | bytes]) -> list[str | bytes | int]:
+    """Give EVAL its number of keys as an int, which early redis-py 5 releases need to find the slot."""
+    parts: list[str | bytes | int] = list(command)
+    if parts[0] == "EVAL":
+        parts[2] = int(parts[2])
+    return parts
 
 
 def slot_of(client: ClusterClient, name: str | bytes) -> int:

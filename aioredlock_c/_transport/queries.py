@@ -19,6 +19,7 @@ from . import redis_py
 from .blocking import awaited
 from .clients import Client, awaitable_reply
 from .cluster import address_of
+from .cluster_client import routable
 from .detect import effective_client, encoding_of, is_blocking, is_cluster, may_rewrite_keys
 from .errors import failed_to_connect, is_outage, names_of
 from .limiter import task_limiter, thread_limiter
@@ -137,7 +138,13 @@ async def send(client: Client, query: Query[T]) -> T:
         Exception: the client's own errors, without credentials.
     """
     request = _request_for(effective_client(client), query)
-    return await task_limiter(request.client, request.node).run(request.send)
+    limiter = task_limiter(request.client, request.node)
+    try:
+        return await limiter.run(request.send)
+    except UnicodeDecodeError:  # aioredis, and redis-py 5.0.0 with hiredis, ignore RAW_REPLY
+        if isinstance(request.client, Relay):
+            raise
+    return await limiter.run(_ScriptRequest(request.client, query).send)
 
 
 def send_sync(client: Client, query: Query[T]) -> T:
@@ -148,8 +155,8 @@ def send_sync(client: Client, query: Query[T]) -> T:
 
 def _request_for(client: Client, query: Query[T]) -> _Request[T]:
     verb = query.command[0]
-    if may_rewrite_keys(client) or (verb == "GET" and redis_py.always_decodes(client)):
-        return _ScriptRequest(client, query, (query.name, *query.operation))
+    if may_rewrite_keys(client):
+        return _ScriptRequest(client, query)
     node = address_of(client, query.name) if is_cluster(client) else None
     if verb != "EVAL" and (node or (verb == "GET" and redis_py.caches_replies(client))):
         return _Request(client, query, ("EVAL", _READ_PRIMARY, "1", query.name, verb), node)
@@ -196,9 +203,10 @@ class _Request(Generic[T]):
         raise hidden(failure, _credentials_sync(self.client), sys.exc_info()[1])
 
     def _call(self) -> object:
+        command = self._arguments if self.node is None else routable(self._arguments)
         if self._query.command[0] == "GET" and redis_py.settings_of(self.client).get("decode_responses"):
-            return self.client.execute_command(*self._arguments, **redis_py.RAW_REPLY)
-        return self.client.execute_command(*self._arguments)
+            return self.client.execute_command(*command, **redis_py.RAW_REPLY)
+        return self.client.execute_command(*command)
 
     def _execute_sync(self) -> object:
         return self._call()
@@ -214,6 +222,9 @@ class _Request(Generic[T]):
 
 class _ScriptRequest(_Request[T]):
     """A query as a call of the `_REWRITTEN` script, which is loaded on demand."""
+
+    def __init__(self, client: Client, query: Query[T]) -> None:
+        super().__init__(client, query, (query.name, *query.operation))
 
     def _call(self) -> object:
         evalsha = getattr(self.client, "evalsha", None) or functools.partial(

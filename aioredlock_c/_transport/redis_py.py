@@ -76,7 +76,7 @@ def errors_of(cls: object) -> Errors:
 # The methods through which a script of redis-py's lock passes. A subclass can rewrite keys in any of them.
 COMMAND_METHODS = ("evalsha", "execute_command", "_execute_command")
 
-# The option of `execute_command` with which the libraries fetch binary replies, as for DUMP. aioredis ignores it.
+# The option of `execute_command` with which the libraries fetch binary replies, as for DUMP.
 RAW_REPLY: Mapping[str, object] = {"NEVER_DECODE": True}
 
 
@@ -98,11 +98,6 @@ def max_connections(client: object) -> int | None:
         "max_connections"
     )
     return size if isinstance(size, int) else None
-
-
-def always_decodes(client: object) -> bool:
-    """Tell whether the client decodes replies even with RAW_REPLY."""
-    return bool(settings_of(client).get("decode_responses")) and library_of(type(client)) == "aioredis"
 
 
 def caches_replies(client: object) -> bool:

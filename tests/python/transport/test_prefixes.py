@@ -168,7 +168,7 @@ def test_a_redirected_command_is_not_prefixed_twice(run, cluster, kind, key):
         name = await resolve(kind, client, key)
         route = detect.route_of(client, detect.pool_for(client, name, None))
         assert await route.send(packed("SET", name, UUID, "NX", "PX", 60_000)) == 1
-        assert await resolved(client.delete(f"shop:{key}")) == 1
+        assert await route.send(packed("EVAL", "return redis.call('DEL', KEYS[1])", 1, f"shop:{key}")) == 1
         await close(client)
 
     run(main)
