@@ -52,6 +52,12 @@ class Secure:
         return LIBRARIES[library].from_url(f"{scheme}://{host}:{self.proxy.port}/0?{options}")
 
 
+@pytest.fixture(autouse=True)
+def no_system_certificates(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Loading them for each connection can take longer than the timeouts of these tests."""
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "missing.pem"))
+
+
 @pytest.fixture
 def secure(any_server: Server, tmp_path: Path) -> Iterator[Secure]:
     proxy, authority = relay(any_server.host, any_server.port, tmp_path)
