@@ -17,10 +17,12 @@ from .. import _process
 from .._compat import clock
 from .._compat.asyncio import report
 from .._compat.cpython import leak
+from .._compat.streams import unread_data
 from .._core import Session as Core
 from .._core import _session_of
 from .._log import log, printable
 from .._transport.base import Route
+from .._transport.clients import Client
 from .._transport.connect import reset
 from .._transport.detect import encoded, encoding_of, pool_for, pools_of, route_of
 from .._transport.errors import is_outage
@@ -196,7 +198,7 @@ class Session(Core, asyncio.BufferedProtocol):
         """Make the session the connection's protocol."""
         reader, transport = link.reader, link.transport
         # After EOF the stream protocol leaves the transport half open, and we would never be notified.
-        if reader is not None and (reader._buffer or reader.at_eof() or transport.is_closing()):
+        if reader is not None and (unread_data(reader) or reader.at_eof() or transport.is_closing()):
             transport.abort()
             raise self.route.errors.ConnectionError(
                 "The server closed the connection or sent unexpected data during the handshake"
@@ -339,7 +341,7 @@ if TYPE_CHECKING:
     _checked: type[_SessionCalls] = Session
 
 
-def session_of(redis: object, name: str, refusal: str | Exception | None = None) -> Session:
+def session_of(redis: Client, name: str, refusal: str | Exception | None = None) -> Session:
     """Return the running loop's session for a lock, and create it if necessary.
 
     Args:
