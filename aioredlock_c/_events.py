@@ -11,7 +11,7 @@ from typing import Literal, NamedTuple
 
 from . import _core
 from ._background.callbacks import run_later
-from ._compat.asyncio import report
+from ._compat.event_loop import report
 from ._log import log
 from .exceptions import LockLostError
 

@@ -6,7 +6,7 @@ import functools
 import logging
 
 from ._background.loop import BackgroundLoop
-from ._compat.asyncio import running_loop
+from ._compat.event_loop import running_loop
 
 _public_logger = logging.getLogger("aioredlock_c")
 

@@ -6,8 +6,8 @@ import functools
 import selectors
 from collections.abc import Callable
 
-from .._compat.asyncio import QuietEventLoop
 from .._compat.clock import RealTimeLoop
+from .._compat.event_loop import QuietEventLoop
 from .callbacks import run_later
 
 

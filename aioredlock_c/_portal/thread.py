@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING
 from .. import _process
 from .._background.loop import BackgroundLoop
 from .._compat import gevent
-from .._compat.asyncio import report, start_task
 from .._compat.cpython import leak, start_thread
+from .._compat.event_loop import report, start_task
 from .._core import Session, _fork_generation, _sessions
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .._compat.asyncio import jitter, timeout
+from .._compat.event_loop import jitter, timeout
 from .._options import ONE_ATTEMPT, WaitLimit, WaitPolicy, wait_policy
 from .hold import KeyHold
 from .mutex import Mutex

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from .._compat import gevent
-from .._compat.asyncio import report
+from .._compat.event_loop import report
 from .._log import log
 from ..exceptions import LockLostError
 

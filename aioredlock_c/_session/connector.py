@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable, Coroutine
 
 from .._compat import clock
-from .._compat.asyncio import start_task
+from .._compat.event_loop import start_task
 from .._transport.base import Route
 from .._transport.errors import names_of
 from .._transport.resp import Link

@@ -9,7 +9,7 @@ from __future__ import annotations
 import weakref
 
 from .._compat import clock
-from .._compat.asyncio import jitter
+from .._compat.event_loop import jitter
 from .._core import Session
 from .._log import log, printable
 from .._transport.base import Route

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from .._background.loop import BackgroundLoop
 from .._compat import clock
-from .._compat.asyncio import jitter, timeout
+from .._compat.event_loop import jitter, timeout
 from .._core import Session, _scripts
 from .._log import log
 from .._transport.base import Route

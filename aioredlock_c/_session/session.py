@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 
 from .. import _process
 from .._compat import clock
-from .._compat.asyncio import report
 from .._compat.cpython import leak
+from .._compat.event_loop import report
 from .._compat.streams import unread_data
 from .._core import Session as Core
 from .._core import _session_of

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import TypeVar
 
 from .._compat import clock
-from .._compat.asyncio import on_loop_shutdown, start_task
+from .._compat.event_loop import on_loop_shutdown, start_task
 from .._core import Session
 from .._transport.connect import reset
 from .._transport.resp import Link

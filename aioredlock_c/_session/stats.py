@@ -7,7 +7,7 @@ import warnings
 import weakref
 from collections import Counter
 
-from .._compat.asyncio import running_loop
+from .._compat.event_loop import running_loop
 from .._core import Session, _fork_generation, _sessions
 from .._transport.detect import is_blocking, pools_of
 

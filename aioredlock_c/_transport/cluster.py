@@ -10,7 +10,7 @@ import secrets
 import weakref
 from collections.abc import Mapping, Sequence
 
-from .._compat.asyncio import timeout
+from .._compat.event_loop import timeout
 from .._core import Session
 from . import cluster_client
 from .blocking import awaited

@@ -7,7 +7,7 @@ import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol, cast
 
-from .._compat.asyncio import jitter
+from .._compat.event_loop import jitter
 from .blocking import awaited
 from .clients import awaitable_reply
 from .redis_py import Pool, pool_or_client, text_of

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Sequence
 from typing import Protocol, cast
 
-from .._compat.asyncio import start_task
+from .._compat.event_loop import start_task
 from .._compat.streams import unread_data
 from . import blocking, redis_py
 from .errors import UNEXPECTED_DATA, unsupported

@@ -13,7 +13,7 @@ import time
 import weakref
 from asyncio import sleep  # the application's tests may replace asyncio.sleep
 
-from .._compat import asyncio as compat
+from .._compat import event_loop as compat
 from .._core import _monotonic
 from .._log import log
 from .clients import Client

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 from urllib.parse import unquote_to_bytes
 
-from .._compat.asyncio import timeout
+from .._compat.event_loop import timeout
 from .._compat.gevent import in_thread
 from .._keys import fence_key
 from . import redis_py

@@ -6,7 +6,7 @@ import asyncio
 import weakref
 from collections.abc import Awaitable, Callable
 
-from .._compat.asyncio import start_task
+from .._compat.event_loop import start_task
 from .._core import Session
 from .base import Route
 from .errors import forbids_scripts, is_outage

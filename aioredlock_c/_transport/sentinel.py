@@ -15,7 +15,7 @@ from asyncio import sleep  # the application's tests may replace asyncio.sleep
 from collections import deque
 from dataclasses import dataclass
 
-from .._compat.asyncio import jitter
+from .._compat.event_loop import jitter
 from .._core import Session, _monotonic
 from .._log import log, printable
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute

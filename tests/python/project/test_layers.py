@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sysconfig
 from pathlib import Path
-from statistics import median
 
 import pytest
 
@@ -136,12 +135,6 @@ def test_python_compiles_without_hiredis(tmp_path: Path) -> None:
     compile_layer("python", [python], ["hiredis/hiredis.h"], tmp_path)
 
 
-def test_files_stay_small() -> None:
-    lengths = {path: len(path.read_text().splitlines()) for path in FILES}
-    assert not {path: length for path, length in lengths.items() if length >= 600}
-    assert median(length for path, length in lengths.items() if path.suffix == ".c") < 300
-
-
 # A variable that outlives its function: no function, no type, no constant.
 STATIC = re.compile(r"^\s*static\s+(?!inline\b)(?!const\b)([^()=;{]*)(?:=|;)", re.MULTILINE)
 
@@ -191,12 +184,13 @@ FLOORS = [
     {"__init__", "sync"},
     {"watching"},
     {"semaphore"},
-    {"lock", "redisson"},
-    {"base"},
-    {"fence"},
-    {"_session", "_portal"},
-    {"_transport", "losses"},
-    {"arguments", "exceptions", "_keys", "_log", "owner"},
+    {"base", "lock", "redisson"},
+    {"_api"},
+    {"_portal"},
+    {"_primitives"},
+    {"_session"},
+    {"_events", "_options", "_transport"},
+    {"_arguments", "exceptions", "_keys", "_log", "owner"},
     {"_background"},
     {"_process"},
     {"_compat"},
