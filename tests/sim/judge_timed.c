@@ -15,23 +15,22 @@ static bool is_timed(const struct task *task)
 static bool is_prompt(const struct sim *sim, const struct process *process, arl_ns since)
 {
     since -= 2 * ARL_SECOND;
-    return sim->plan.delays == DELAYS_NONE && sim->plan.delay <= ARL_MS && process->slow_link_until < since &&
-           judge_is_undisturbed(sim, process, since);
+    return sim->plan.outside_only && judge_is_undisturbed(sim, process, since);
 }
 
-/* Has the task's key been free since then, in a schedule with timed locks only? */
+/* Has the task's key been free since then? */
 static bool was_available(const struct sim *sim, const struct task *task, arl_ns since)
 {
     const struct server_key *key = &sim->server.keys[task->key];
-    return sim->plan.timed == 100 && key->token == LEDGER_NOBODY && !key->other_type &&
-           sim->records[task->key].since <= since && is_prompt(sim, task->process, since);
+    return key->token == LEDGER_NOBODY && !key->other_type && sim->records[task->key].since <= since &&
+           is_prompt(sim, task->process, since);
 }
 
 void judge_check_written(struct sim *sim, const struct server_command *command)
 {
     const struct task *task = judge_believer(sim, command->token);
     /* The first check may top up a lease that the queue has granted. */
-    if (task != NULL && is_timed(task) && task->checked && !task->extending && command->ttl > ARL_MS)
+    if (task != NULL && is_timed(task) && task->topped_up && !task->extending && command->ttl > ARL_MS)
         sim_blame(sim, JUDGE_WIRE, "a check lengthens token %u", command->token);
 }
 
@@ -41,7 +40,7 @@ void judge_checked(struct sim *sim, const struct process *process, const struct 
     if (task == NULL || message->answer.outcome != ARL_ANSWERED)
         return;
     arl_ns ttl = message->answer.value * ARL_MS, until = judge_belief_until(task);
-    task->checked |= message->command.ttl == ARL_MS;
+    task->topped_up |= message->command.ttl == ARL_MS;
     if (until > process_now(process) + ttl || until < message->local_at + ttl / 100 * 99 - 2 * ARL_MS)
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: its lease does not follow a TTL of %lld ms", process->index,
                   task->index, (long long)message->answer.value);
@@ -106,7 +105,7 @@ static void ring_deleted(struct sim *sim, struct alarm *alarm)
     int key = (int)(ALARM_OF(alarm, struct key_record, deleted) - sim->records);
     arl_ns since = sim->now - DEL_SEEN_IN;
     /* Holders of earlier releases do not mark their tokens. */
-    if (sim->plan.mixed || sim->records[key].disturbed > 0)
+    if (sim->plan.mixed)
         return;
     for (int i = 0; i < sim->plan.processes; i++) {
         for (int j = 0; j < sim->plan.tasks; j++) {

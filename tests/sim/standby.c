@@ -98,6 +98,7 @@ void standby_reply(struct sim *sim, struct process *process, const struct messag
     process->standby.hindered |= message->answer.outcome != ARL_ANSWERED;
     report(sim, process, message, message->answer.outcome);
     judge_renewed(sim, process, message);
+    judge_still_watched(sim, process, message->command.token);
     judge_settled(sim, process);
     if (process_still_until(process) <= sim->now && arl_link_alone(&process->standby.conn->commands))
         hang_up(sim, process);

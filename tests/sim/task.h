@@ -24,7 +24,7 @@ struct task {
     enum stage stage;
     struct arl_handle *handle;
     bool extending;     /* an extension was asked for and not answered */
-    bool checked;       /* a plain CHECK of this hold was answered */
+    bool topped_up;     /* its lease needs no top-up after the grant */
     arl_ns added_until; /* ns, true: K's expiry after the unanswered arl_extend_by calls; 0: there are none */
     struct alarm next;  /* the task runs */
     struct alarm cancel; /* somebody cancels it */
