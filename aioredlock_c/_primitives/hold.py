@@ -18,7 +18,7 @@ from .deadlock import check_self_wait
 from .protocols import LossCallback
 
 # The text of an error reply, or the exception that a relay's client raised for it.
-ErrorReply: TypeAlias = str | Exception | None
+Failure: TypeAlias = str | Exception | None
 
 # By `enum arl_reason` of src/core/arl.h.
 _REASONS: dict[int, Reason] = {1: "expired", 2: "limit", 3: "refused", 4: "deleted", 5: "taken"}
@@ -131,7 +131,7 @@ class KeyHold(_core.Hold[Client, Session]):
 
     # ---- called by C ----
 
-    def _open_session(self, redirect: ErrorReply) -> Session:
+    def _open_session(self, redirect: Failure) -> Session:
         session = session_of(self.redis, self.server_key, redirect)
         if redirect is not None and not session.route.is_cluster:
             raise session.error_of(self.key, "moved", redirect)
@@ -140,10 +140,10 @@ class KeyHold(_core.Hold[Client, Session]):
     def _on_self_wait(self, held: KeyHold, unlimited: bool, same_lock: bool) -> None:
         check_self_wait(self, held, unlimited=unlimited, same_lock=same_lock)
 
-    def _on_acquire_failed(self, session: Session, cause: str, error: ErrorReply) -> NoReturn:
+    def _on_acquire_failed(self, session: Session, cause: str, error: Failure) -> NoReturn:
         raise session.error_of(self.key, cause, error)
 
-    def _on_release_failed(self, session: Session | None, cause: str, error: ErrorReply) -> None:
+    def _on_release_failed(self, session: Session | None, cause: str, error: Failure) -> None:
         if session is None or cause in ("lost", "not owned"):
             if self.release_outcome is ReleaseOutcome.NOT_HELD and self.on_lost is None:
                 self.reported = True  # an earlier release has raised it
@@ -164,8 +164,8 @@ class KeyHold(_core.Hold[Client, Session]):
         self,
         session: Session,
         cause: str,
-        error: ErrorReply,
-        extension: asyncio.Future[tuple[str, ErrorReply]] | None,
+        error: Failure,
+        extension: asyncio.Future[tuple[str, Failure]] | None,
     ) -> None:
         """Handle the reply to an extension, or the end of the lease without a release."""
         try:

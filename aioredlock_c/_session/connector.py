@@ -79,7 +79,7 @@ class Connector:
         # Only an attempt that starts after a waiter arrives can tell that waiter that the server is unresponsive.
         if self._has_new_waiter and start < math.inf:
             start = min(start, self._latest_start + (NEW_WAITER_DELAY if self._pending else 0))
-        interval = min(MIN_ATTEMPT_INTERVAL, self._route.longest_pause)
+        interval = min(MIN_ATTEMPT_INTERVAL, self._route.max_backoff)
         return max(start, self._latest_start + interval, self._route.refused_at + AUTH_RETRY_DELAY)
 
     def _start_attempt(self) -> None:

@@ -13,7 +13,7 @@ from .._compat.event_loop import jitter
 from .._core import Session
 from .._log import log, printable
 from .._transport.base import Route
-from .._transport.errors import forbids_scripts, is_final, retold
+from .._transport.errors import forbids_scripts, is_permanent, with_message
 
 LOG_THRESHOLD = 1.0  # seconds; a shorter outage is not logged
 BASE_BACKOFF = 0.05  # seconds over which reconnects are spread; doubles with each failure
@@ -50,12 +50,12 @@ class Outage:
         """Record a failed connection attempt, and return the backoff in seconds."""
         session, route = self._session, self._route
         self._record(error, "could not connect to the lock server", started_at)
-        permanent = is_final(error, route.client_of(session.pool()) in _proven_clients)
+        permanent = is_permanent(error, route.client_of(session.pool()) in _proven_clients)
         session._unreachable(permanent=permanent, elapsed=clock.monotonic() - started_at)
         route.has_failed(session)
         exponential = BASE_BACKOFF * 2.0 ** min(self._failures, MAX_DOUBLINGS)
         # Leave time for several attempts before a lease expires.
-        return min(exponential, route.longest_pause, session._connect_budget() / 4) * jitter.uniform(0.5, 1.0)
+        return min(exponential, route.max_backoff, session._connect_budget() / 4) * jitter.uniform(0.5, 1.0)
 
     def transient_error(self) -> None:
         """Record a transient error reply. Thousands of locks may receive it at once, which counts as one failure."""
@@ -63,7 +63,7 @@ class Outage:
         if self._failures and now < self._error_reply_at + BASE_BACKOFF:
             return
         self._error_reply_at = now
-        reply = self._session._refusal
+        reply = self._session._error_reply
         error = reply if isinstance(reply, Exception) else self._route.server_error(str(reply))
         self._record(error, "the server refuses locks", now, reply)
 
@@ -133,7 +133,7 @@ class Outage:
             return error
         if cause == "unreachable" and self.error is not None:  # each waiter gets its own copy
             advice = _SCRIPT_ADVICE if forbids_scripts(self.error) else ""
-            error = retold(self.error, f"lock {key!r}: {self.error}{advice}", errors.ConnectionError)
+            error = with_message(self.error, f"lock {key!r}: {self.error}{advice}", errors.ConnectionError)
             error.__cause__ = self.error
             return error
         kind, text = {

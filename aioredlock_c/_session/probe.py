@@ -10,7 +10,7 @@ from .._keys import queue_key
 from .._log import log, printable
 from .._transport.base import Route
 from .._transport.errors import forbids_scripts
-from .._transport.resp import CAN_RENEW, Link, Refusal, ask
+from .._transport.resp import CAN_RENEW, ErrorReply, Link, pipeline
 
 # Tries every command of the queue script on a scratch key. It is one script, so a disconnect leaves nothing behind.
 CAN_QUEUE = (
@@ -65,11 +65,11 @@ async def can_queue(link: Link, route: Route, name: str, queue: bool) -> int | N
     """
     name, channel = route.probe(name)
     channel = channel or secrets.randbits(63) * 2 | 2  # even and not zero
-    replies = await ask(link, _commands(name, channel, route.is_cluster, queue), route.reply_timeout)
+    replies = await pipeline(link, _commands(name, channel, route.is_cluster, queue), route.reply_timeout)
     timed_out = isinstance(replies[-1], asyncio.TimeoutError)
     disconnected = isinstance(replies[-1], Exception)
     script_error, *other_errors = (
-        route.readable(each) if isinstance(each, Refusal) else "" for each in replies
+        route.redact(each) if isinstance(each, ErrorReply) else "" for each in replies
     )
     hello_error, subscribe_error = other_errors if queue else ("", "")
     replies.clear()  # they may repeat a password, and error reporting tools show local variables

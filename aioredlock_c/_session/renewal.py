@@ -14,7 +14,7 @@ from .._compat.event_loop import jitter, timeout
 from .._core import Session, _scripts
 from .._log import log
 from .._transport.base import Route
-from .._transport.resp import Link, Refusal, ask
+from .._transport.resp import ErrorReply, Link, pipeline
 from .connector import Connector
 
 RENEW_SCRIPT, _ = _scripts()["RENEW"]
@@ -71,7 +71,7 @@ async def renew_while_blocked(session: Session) -> None:
                     route.address is None
                 )  # with Sentinel, the primary may change before the next renewal
             except Exception as error:
-                log.debug("the standby thread could not renew leases: %s", route.readable(repr(error)))
+                log.debug("the standby thread could not renew leases: %s", route.redact(repr(error)))
                 reusable = False
                 backoff = jitter.uniform(MAX_RETRY_DELAY / 2, MAX_RETRY_DELAY)
                 route.login = {}  # the cached credentials may have expired
@@ -108,10 +108,10 @@ async def _renew_overdue(session: Session, link: Link) -> None:
     """Send one renewal for each overdue lease, and report every outcome to the engine."""
     unreported = deque(session._take_overdue(Lease))
     try:
-        replies = await ask(link, [lease.renew_command() for lease in unreported], REPLY_TIMEOUT)
+        replies = await pipeline(link, [lease.renew_command() for lease in unreported], REPLY_TIMEOUT)
         for reply in replies:
             outcome: object = reply
-            if isinstance(reply, Refusal) and reply.startswith(("MOVED ", "ASK ")):
+            if isinstance(reply, ErrorReply) and reply.startswith(("MOVED ", "ASK ")):
                 outcome = await _follow_redirect(session.route, reply, unreported[0])
             _report(session, unreported.popleft(), outcome if isinstance(outcome, int) else None)
     finally:
@@ -134,7 +134,7 @@ async def _follow_redirect(route: Route, redirect: str, lease: Lease) -> object:
     except Exception as error:
         return error
     try:
-        _, reply = await ask(link, [["ASKING"], lease.renew_command()], REPLY_TIMEOUT)
+        _, reply = await pipeline(link, [["ASKING"], lease.renew_command()], REPLY_TIMEOUT)
         return reply
     finally:
         link.transport.abort()

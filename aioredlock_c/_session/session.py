@@ -67,9 +67,9 @@ class Session(Core, asyncio.BufferedProtocol):
             loop=asyncio.get_running_loop(),
             pool=weakref.ref(pool, self._on_pool_collected),
             reply_timeout=route.reply_timeout,
-            connect_timeout=route.dial_timeout,
+            connect_timeout=route.connect_timeout,
             # Tolerate a single failure even if the client never retries.
-            retry_budget=max(route.patience, min(BASE_BACKOFF, route.longest_pause)),
+            retry_budget=max(route.retry_budget, min(BASE_BACKOFF, route.max_backoff)),
             retries=route.retries,
             label=owner_label(),
             encode=None if encoding == "utf-8" else functools.partial(encoded, encoding),
@@ -117,7 +117,7 @@ class Session(Core, asyncio.BufferedProtocol):
 
     def _watch(self) -> None:
         """Notify the watchdog that a lease may be overdue before its next check."""
-        if self.route.has_standby:
+        if self.route.supports_watchdog:
             watchdog.wake()
         else:
             log.info(
@@ -150,7 +150,7 @@ class Session(Core, asyncio.BufferedProtocol):
 
     # ---- connecting ----
 
-    def _dial(self) -> None:
+    def _start_connecting(self) -> None:
         """Start connecting. If that is already in progress, a new waiter has arrived."""
         if self._connect_task is None:
             self._connect_task = self._shutdown.start_task(self._connect(), self._on_connect_done)
@@ -174,7 +174,7 @@ class Session(Core, asyncio.BufferedProtocol):
         queue_probes = QUEUE_PROBES
         while True:
             forks = _process.fork_count()
-            link = await self.route.dial(self)
+            link = await self.route.connect_session(self)
             if link.reader is None:  # a relay has no connection to probe
                 return link
             if self.route.address is not None:
@@ -192,7 +192,7 @@ class Session(Core, asyncio.BufferedProtocol):
 
     def _stagger(self) -> float:
         """Return the seconds until a concurrent attempt starts. A relay leaves that to its client."""
-        return min(ATTEMPT_STAGGER, self._connect_budget()) if self.route.has_standby else math.inf
+        return min(ATTEMPT_STAGGER, self._connect_budget()) if self.route.supports_watchdog else math.inf
 
     def _attach(self, link: Link) -> None:
         """Make the session the connection's protocol."""
@@ -218,7 +218,7 @@ class Session(Core, asyncio.BufferedProtocol):
 
     def _on_connect_done(self, task: asyncio.Task[None]) -> None:
         self._connect_task = None
-        self._dialling = False
+        self._connecting = False
         if self._ended:
             return
         error = None if task.cancelled() else task.exception()
@@ -313,23 +313,23 @@ class Session(Core, asyncio.BufferedProtocol):
 
     # ---- notifications from the engine ----
 
-    def _refuses(self) -> None:
+    def _on_transient_error(self) -> None:
         self._outage.transient_error()
 
-    def _serves(self) -> None:
+    def _on_recovered(self) -> None:
         self._outage.recovered()
 
-    def _readable(self, text: bytes) -> str:
+    def _redact(self, text: bytes) -> str:
         """Decode an error reply and redact credentials."""
-        return self.route.readable(text.decode(errors="replace"))
+        return self.route.redact(text.decode(errors="replace"))
 
-    def _slow(self) -> None:
+    def _on_late_reply(self) -> None:
         log.warning(
             "a lease expired before the server's reply was read: choose a longer one (ex of Redisson, timeout of Lock)"
         )
 
-    def _refused(self) -> None:
-        log.warning("the server closes the connection of locks: %s", printable(self._refusal or ""))
+    def _on_server_close(self) -> None:
+        log.warning("the server closes the connection of locks: %s", printable(self._error_reply or ""))
 
     def _report(self, error: BaseException, message: str) -> None:
         report(self.loop, error, message)

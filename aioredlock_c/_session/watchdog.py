@@ -97,7 +97,7 @@ class _Watchdog:
         next_check = math.inf
         for session in _sessions():
             route: Route = session.route
-            if session.loop.is_closed() or not route.has_standby:
+            if session.loop.is_closed() or not route.supports_watchdog:
                 continue
             if route.address is not None:
                 self._ensure_task(route, route.watch)

@@ -16,18 +16,18 @@ class Route:
 
     errors: Errors = redis.exceptions  # of the client's library
     reply_timeout = 5.0  # seconds
-    dial_timeout = 5.0  # seconds for one connection attempt
-    patience = 0.0  # the client's retry budget during an outage, in seconds
+    connect_timeout = 5.0  # seconds for one connection attempt
+    retry_budget = 0.0  # the client's retry budget during an outage, in seconds
     retries = 0  # how often the client repeats a command that failed or timed out
-    longest_pause = 0.4  # the maximum backoff between connection attempts, in seconds
+    max_backoff = 0.4  # the maximum backoff between connection attempts, in seconds
     refused_at = 0.0  # when authentication last failed, on the connector's clock
     repeats = False  # whether a command may be executed twice
     is_cluster = False  # if true, `send` and `connect_to` are implemented
-    has_standby = True  # whether the watchdog thread can open its own connections
+    supports_watchdog = True  # whether the watchdog thread can open its own connections
     address: Address | None = None  # of a primary that may fail over; if set, `watch` is implemented
     login: Mapping[str, object] = {}  # arguments for `connect` that reuse a provider's latest credentials
 
-    async def dial(self, session: Session) -> Link:
+    async def connect_session(self, session: Session) -> Link:
         """Open the connection of a session, on its loop. Raises like `connect`."""
         return await self.connect()
 
@@ -65,10 +65,10 @@ class Route:
     def has_failed(self, session: Session) -> None:
         """Handle a failed connection attempt, after the session has notified its waiters."""
 
-    def log_in_again(self, session: Session, provider: object, credentials: Sequence[str]) -> None:
+    def reauthenticate(self, session: Session, provider: object, credentials: Sequence[str]) -> None:
         """Authenticate the session with a provider's new credentials, if this route uses that provider."""
 
-    def readable(self, text: str) -> str:
+    def redact(self, text: str) -> str:
         """Redact credentials from a server's message."""
         return text
 

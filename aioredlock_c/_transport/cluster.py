@@ -18,7 +18,7 @@ from .cluster_client import ClusterClient, node_address
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
 from .overrides import verbatim_executor
 from .redis_py import Pool, retry_budget, retry_count
-from .resp import Address, Link, ask, split
+from .resp import Address, Link, pipeline, split
 
 MAX_CHANNEL_ATTEMPTS = 1000  # random channels to try until one belongs to the node
 _COLLECTED = "the cluster client has been garbage-collected"
@@ -84,7 +84,7 @@ class NodeRoute(DirectRoute):
         super().__init__(node)
         self._node = weakref.ref(node)
         retry = getattr(node.client(), "retry", None)  # the client's connections may have no policy
-        self.patience = max(retry_budget(retry) if retry else self.patience, MIN_FAILOVER_BUDGET)
+        self.retry_budget = max(retry_budget(retry) if retry else self.retry_budget, MIN_FAILOVER_BUDGET)
         self.retries = max(retry_count(retry), self.retries)
 
     def _live_node(self) -> Node:
@@ -92,7 +92,7 @@ class NodeRoute(DirectRoute):
             raise ReferenceError(_COLLECTED)
         return node
 
-    async def dial(self, session: Session) -> Link:
+    async def connect_session(self, session: Session) -> Link:
         with contextlib.suppress(ReferenceError):  # pending releases still go to the original address
             await self._live_node().locate(self.reply_timeout)
         return await self.connect()
@@ -100,7 +100,7 @@ class NodeRoute(DirectRoute):
     async def after_handshake(self, link: Link) -> None:
         client = self.client_of(self._node())
         if client is not None and cluster_client.overrides_on_connect(client):  # it may have sent READONLY
-            (reply,) = await ask(link, [("READWRITE",)], self.reply_timeout)
+            (reply,) = await pipeline(link, [("READWRITE",)], self.reply_timeout)
             if isinstance(reply, Exception):  # an error reply is tolerated: the ACL may forbid the command
                 raise self.errors.ConnectionError(f"No reply to READWRITE: {reply!r}") from reply
 

@@ -26,7 +26,7 @@ class Setup(Protocol):
     """A route's part in the handshake."""
 
     errors: Errors
-    dial_timeout: float
+    connect_timeout: float
 
     def server_error(self, text: str) -> Exception: ...
 
@@ -46,7 +46,7 @@ async def connect(connection: Connection, route: Setup) -> tuple[Link, Sequence[
     handshake = connection.arl_handshake
     task = start_task(asyncio.get_running_loop(), _run_handshake(connection, route))
     try:
-        await asyncio.wait((task,), timeout=max(HANDSHAKE_TIMEOUT, route.dial_timeout))
+        await asyncio.wait((task,), timeout=max(HANDSHAKE_TIMEOUT, route.connect_timeout))
         if not task.done():
             raise route.errors.TimeoutError("Timeout connecting to server")
         result = task.result()

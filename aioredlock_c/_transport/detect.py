@@ -9,7 +9,7 @@ import importlib.util
 from collections.abc import Sequence
 from typing import TypeGuard, TypeVar, cast
 
-from .._core import _stand_in
+from .._core import _set_test_double
 from .._log import log
 from .base import Route
 from .blocking import awaited
@@ -31,11 +31,11 @@ _CLIENT_HELPERS = frozenset({"Pipeline", "ClusterPipeline", "PubSub", "Monitor"}
 _test_double: Relay | None = None
 
 
-def stand_in(relay: Relay | None) -> Relay | None:
+def set_test_double(relay: Relay | None) -> Relay | None:
     """Make every lock use `relay` instead of its client, or undo that with None. Return the previous relay."""
     global _test_double
     previous, _test_double = _test_double, relay
-    _stand_in(None if relay is None else relay.connection_pool)
+    _set_test_double(None if relay is None else relay.connection_pool)
     return previous
 
 

@@ -14,7 +14,7 @@ from .connect import connect
 from .reauth import forward_tokens
 from .redact import hide
 from .redis_py import Connection, Pool
-from .resp import Link, Refusal, Reply, ask, packed
+from .resp import ErrorReply, Link, Reply, packed, pipeline
 
 MAX_TIMEOUT = 1e6  # seconds; caps the client's timeouts, including infinity
 MIN_FAILOVER_BUDGET = 4.5  # seconds of retries where a replica can take over
@@ -41,16 +41,16 @@ class DirectRoute(Route):
         redis_py.check_internals(sample)
         self.reply_timeout = _seconds(getattr(sample, "socket_timeout", None), self.reply_timeout)
         connect_timeout = _seconds(getattr(sample, "socket_connect_timeout", None), self.reply_timeout)
-        self.dial_timeout = connect_timeout + self.reply_timeout / 2
+        self.connect_timeout = connect_timeout + self.reply_timeout / 2
         retry = getattr(sample, "retry", None)
-        self.patience, self.retries = redis_py.retry_budget(retry), redis_py.retry_count(retry)
+        self.retry_budget, self.retries = redis_py.retry_budget(retry), redis_py.retry_count(retry)
         self._parse_error = redis_py.error_parser(sample)
 
-    def readable(self, text: str) -> str:
+    def redact(self, text: str) -> str:
         return hide(text, self._credentials)
 
     def server_error(self, text: str) -> Exception:
-        text = self.readable(text)
+        text = self.redact(text)
         code, _, rest = text.partition(" ")
         classes = {name.lower(): each for name, each in vars(self.errors).items()}
         try:
@@ -99,8 +99,8 @@ class DirectRoute(Route):
 
     async def execute(self, link: Link, *command: object) -> Reply:
         """Send one command and return its reply. Raises the errors of the client's library."""
-        (reply,) = await ask(link, [command], self.reply_timeout)
-        if isinstance(reply, Refusal):
+        (reply,) = await pipeline(link, [command], self.reply_timeout)
+        if isinstance(reply, ErrorReply):
             raise self.server_error(reply)
         if isinstance(reply, Exception):
             raise self.errors.ConnectionError(f"no answer: {reply!r}") from reply
@@ -111,7 +111,7 @@ class DirectRoute(Route):
 
     # ---- credential providers ----
 
-    def log_in_again(self, session: Session, provider: object, credentials: Sequence[str]) -> None:
+    def reauthenticate(self, session: Session, provider: object, credentials: Sequence[str]) -> None:
         # This runs inside the token callback of any client: it must not call into ours, which may be closed.
         if self._provider is not provider or credentials == self._credentials:
             return

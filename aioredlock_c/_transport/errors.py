@@ -37,7 +37,7 @@ def chain(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__ or error.__context__
 
 
-def retold(error: Exception, text: str, default: type[Exception] = ConnectionError) -> Exception:
+def with_message(error: Exception, text: str, default: type[Exception] = ConnectionError) -> Exception:
     """Return a new exception of the same class with another message."""
     try:
         return type(error)(text)
@@ -56,7 +56,7 @@ def failed_to_connect(error: BaseException) -> bool:
     return "connecting to" in str(error)
 
 
-def is_final(error: Exception, has_worked: bool) -> bool:
+def is_permanent(error: Exception, has_worked: bool) -> bool:
     """Tell whether an error is permanent, such as a wrong password, database, certificate or host name.
 
     Args:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from .._core import _fork_generation
-from .errors import is_outage, retold
+from .errors import is_outage, with_message
 from .redis_py import max_connections, pool_or_client
 
 T = TypeVar("T")
@@ -33,12 +33,12 @@ class _Limiter:
 
     def _record_failure(self, error: Exception) -> None:
         # A copy, because the traceback would keep the pool alive.
-        self._outage = retold(error, str(error)) if is_outage(error) else None
+        self._outage = with_message(error, str(error)) if is_outage(error) else None
 
     def _raise_new_outage(self, earlier: Exception | None) -> None:
         outage = self._outage
         if outage is not None and outage is not earlier:
-            raise retold(outage, str(outage))
+            raise with_message(outage, str(outage))
 
 
 class TaskLimiter(_Limiter):

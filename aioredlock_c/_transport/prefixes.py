@@ -19,7 +19,7 @@ from .._log import log
 from .clients import Client
 from .detect import effective_client, encoding_of
 from .detect import may_rewrite_keys as may_rewrite_keys
-from .errors import is_final, names_of
+from .errors import is_permanent, names_of
 from .overrides import record_rewrite
 from .queries import send, send_sync, written_key
 from .redis_py import errors_of, pool_or_client
@@ -95,7 +95,9 @@ class _Backoff:
 
     def _is_transient(self, error: Exception) -> bool:
         unreachable = {"ConnectionError", "RedisClusterException", "ValkeyClusterException"} & names_of(error)
-        return not is_final(error, bool(unreachable) and id(pool_or_client(self._client)) in _working_pools)
+        return not is_permanent(
+            error, bool(unreachable) and id(pool_or_client(self._client)) in _working_pools
+        )
 
 
 def _decoded(client: Client, name: str | bytes) -> str:

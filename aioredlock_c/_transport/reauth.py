@@ -82,4 +82,4 @@ def _call_method(owner: type, pool: Pool, token: Token) -> object:
 def _notify_sessions(pool: Pool, token: Token) -> None:
     provider = pool.connection_kwargs.get("credential_provider")
     for session in _sessions() if provider is not None else ():
-        session.route.log_in_again(session, provider, (token.try_get("oid"), token.get_value()))
+        session.route.reauthenticate(session, provider, (token.try_get("oid"), token.get_value()))

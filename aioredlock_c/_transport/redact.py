@@ -6,7 +6,7 @@ import itertools
 import re
 from collections.abc import Sequence
 
-from .errors import chain, retold
+from .errors import chain, with_message
 
 MIN_PASSWORD_PREFIX = 8  # characters; a truncated password is redacted if at least this much of it appears
 
@@ -61,4 +61,4 @@ def hidden(error: Exception, credentials: Sequence[str], handled: BaseException 
         each.__traceback__ = None
     messages = [str(each) for each in chained]
     redacted = [hide(text, credentials) for text in messages]
-    return error if redacted == messages else retold(error, redacted[0])
+    return error if redacted == messages else with_message(error, redacted[0])

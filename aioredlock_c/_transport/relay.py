@@ -57,13 +57,13 @@ class _Pool:
 class RelayRoute(Route):
     """Sends a session's commands through a coroutine function."""
 
-    has_standby = False
+    supports_watchdog = False
 
     def __init__(self, execute: Callable[..., Awaitable[object]], repeats: bool = False) -> None:
         self._execute = execute
         self.repeats = repeats
 
-    async def dial(self, session: Session) -> Link:
+    async def connect_session(self, session: Session) -> Link:
         """Probe the server, and return a link that writes to the client. Raises the client's error in an outage."""
         try:
             await asyncio.wait_for(self._execute(*PROBE), self.reply_timeout)

@@ -41,14 +41,16 @@ class Link(NamedTuple):
     channel: int = 0
 
 
-class Refusal(str):
+class ErrorReply(str):
     """The text of an error reply."""
 
 
-Reply: TypeAlias = "bytes | int | Refusal | list[Reply] | None"
+Reply: TypeAlias = "bytes | int | ErrorReply | list[Reply] | None"
 
 
-async def ask(link: Link, commands: Iterable[Iterable[object]], timeout: float) -> list[Reply | Exception]:
+async def pipeline(
+    link: Link, commands: Iterable[Iterable[object]], timeout: float
+) -> list[Reply | Exception]:
     """Pipeline commands on a socket that no session has taken over. Each reply may take `timeout` seconds.
 
     Returns:
@@ -81,7 +83,7 @@ async def _read_reply(reader: asyncio.StreamReader) -> Reply:
         raise EOFError("Connection closed by server.")
     kind, rest = line[:1], line[1:-2]
     if kind == b"-":
-        return Refusal(rest.decode(errors="replace") or "an error")
+        return ErrorReply(rest.decode(errors="replace") or "an error")
     if kind in b"+_#,(":
         return rest
     length = int(rest)

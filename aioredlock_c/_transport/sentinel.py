@@ -20,7 +20,7 @@ from .._core import Session, _monotonic
 from .._log import log, printable
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
 from .redis_py import Connection, SentinelPool, SyncConnection, forced_primary_host
-from .resp import Address, Link, Reply, ask, packed, split
+from .resp import Address, Link, Reply, packed, pipeline, split
 
 # Right after a promotion, the sentinel that leads the failover publishes on the first channel and the others on the
 # second. The leader uses the second only when all replicas have followed, a second or more later.
@@ -69,7 +69,7 @@ class SentinelRoute(DirectRoute):
     def __init__(self, pool: SentinelPool) -> None:
         super().__init__(pool)
         manager = pool.sentinel_manager
-        self.patience = max(self.patience, MIN_FAILOVER_BUDGET)
+        self.retry_budget = max(self.retry_budget, MIN_FAILOVER_BUDGET)
         self.service_name = pool.service_name
         self._forced_host = forced_primary_host(manager)
         self._min_other_sentinels: int = getattr(manager, "min_other_sentinels", 0)
@@ -87,7 +87,7 @@ class SentinelRoute(DirectRoute):
     def make_connection(self, **overrides: object) -> Connection:
         return super().make_connection(connection_pool=self, **overrides)
 
-    async def dial(self, session: Session) -> Link:
+    async def connect_session(self, session: Session) -> Link:
         link = await self.connect()
         # Set now, because a failover may be announced before the session takes the link.
         self._session, self.address = weakref.ref(session), link.address
@@ -117,9 +117,9 @@ class SentinelRoute(DirectRoute):
         commands = [command for _, data in tuple(self._recent_writes) for command in split(data)]
         releases = {token: command for command in commands if (token := command.released)}
         keys = {command.key for command in releases.values()}
-        holders = await ask(link, [("GET", key) for key in keys], self.reply_timeout)
+        holders = await pipeline(link, [("GET", key) for key in keys], self.reply_timeout)
         missed = [releases[token] for token in holders if isinstance(token, bytes) and token in releases]
-        await ask(link, missed, self.reply_timeout)
+        await pipeline(link, missed, self.reply_timeout)
 
     # ---- finding the primary ----
 
@@ -133,7 +133,7 @@ class SentinelRoute(DirectRoute):
             try:
                 address = await self._query_primary(sentinel)
             except Exception as error:
-                failures.append(sentinel.readable(f"{type(error).__name__}: {error}"))
+                failures.append(sentinel.redact(f"{type(error).__name__}: {error}"))
             else:
                 self.sentinels = sorted(self.sentinels, key=lambda each: each is not sentinel)
                 return address
@@ -172,7 +172,7 @@ class SentinelRoute(DirectRoute):
             except Exception as error:
                 self._failures += 1
                 if self._failures == len(self.sentinels):
-                    text = printable(sentinel.readable(f"{type(error).__name__}: {error}"))
+                    text = printable(sentinel.redact(f"{type(error).__name__}: {error}"))
                     log.warning("no sentinel announces a new primary: %s", text)
                 self.give_up(sentinel)
                 delay = NEXT_SENTINEL_DELAY if self._failures < len(self.sentinels) else PING_INTERVAL

@@ -113,7 +113,7 @@ static int keep(struct module_state *state, const struct making *call, const str
     PyObject *pattern, *made;
     int result;
 
-    if (lock->redis == NULL || lock->customized || state->stand_in != NULL ||
+    if (lock->redis == NULL || lock->customized || state->test_double != NULL ||
         PyObject_HasAttrString(call->pool, "is_master")) /* a pool of Sentinel's, perhaps one of replicas */
         return 0;
     pattern = PyTuple_New((Py_ssize_t)call->length);

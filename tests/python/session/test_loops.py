@@ -348,7 +348,7 @@ def test_a_session_leaves_the_filters_of_warnings_alone(
     assert run(main, any_server)
 
 
-@pytest.mark.parametrize("method", ["_dial", "_arm", "_watch"])
+@pytest.mark.parametrize("method", ["_start_connecting", "_arm", "_watch"])
 @pytest.mark.wall_clock
 def test_what_ctrl_c_has_interrupted_is_done_when_the_loop_goes_on(
     any_server: Server, key: str, method: str, monkeypatch: pytest.MonkeyPatch
@@ -359,7 +359,7 @@ def test_what_ctrl_c_has_interrupted_is_done_when_the_loop_goes_on(
     interrupts = [KeyboardInterrupt]
 
     def interrupted(made: Any, *arguments: Any) -> None:
-        if interrupts and (method == "_dial" or made._counts()["held_now"]):
+        if interrupts and (method == "_start_connecting" or made._counts()["held_now"]):
             raise interrupts.pop()
         plain(made, *arguments)
 

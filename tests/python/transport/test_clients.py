@@ -216,7 +216,7 @@ class _Wrapper:
         self.connection_pool = object()
 
 
-def _refused() -> Iterator[Any]:
+def _on_server_close() -> Iterator[Any]:
     for library in LIBRARIES:
         yield pytest.param(
             lambda lib=library: client_class(lib), "the class", id=f"{library}: the class itself"
@@ -235,7 +235,7 @@ def _refused() -> Iterator[Any]:
     yield pytest.param(object, "object", id="object")
 
 
-@pytest.mark.parametrize(("make", "named"), list(_refused()))
+@pytest.mark.parametrize(("make", "named"), list(_on_server_close()))
 def test_what_cannot_be_served_is_refused_with_what_can(make: Callable[[], Any], named: str) -> None:
     async def main() -> None:
         client = make()
@@ -496,12 +496,12 @@ def told(client: Any) -> DirectRoute:
 def test_the_deadlines_are_the_clients(any_server: Server, library: str) -> None:
     async def main() -> None:
         none = told(tcp(library, any_server, socket_timeout=None, socket_connect_timeout=None))
-        assert (none.reply_timeout, none.dial_timeout) == (5.0, 7.5)
+        assert (none.reply_timeout, none.connect_timeout) == (5.0, 7.5)
         both = told(tcp(library, any_server, socket_timeout=2, socket_connect_timeout=3))
-        assert (both.reply_timeout, both.dial_timeout) == (2.0, 4.0)
+        assert (both.reply_timeout, both.connect_timeout) == (2.0, 4.0)
         url = f"redis://{any_server.host}:{any_server.port}/0?socket_timeout=0.5&socket_connect_timeout=0.25"
         query = told(LIBRARIES[library].from_url(url))
-        assert (query.reply_timeout, query.dial_timeout) == (0.5, 0.5)
+        assert (query.reply_timeout, query.connect_timeout) == (0.5, 0.5)
         endless = told(tcp(library, any_server, socket_timeout=float("inf")))
         assert endless.reply_timeout == 1e6
 
@@ -515,16 +515,16 @@ def test_the_retry_policy_is_the_clients(any_server: Server, library: str) -> No
 
     async def main() -> None:
         three = told(tcp(library, any_server, retry=retry(backoff.ConstantBackoff(0.25), 3)))
-        assert three.patience == 0.75
+        assert three.retry_budget == 0.75
         growing = told(tcp(library, any_server, retry=retry(backoff.ExponentialBackoff(cap=1, base=0.1), 4)))
-        assert growing.patience == pytest.approx(2.4)
+        assert growing.retry_budget == pytest.approx(2.4)
         for name, longest in ("FullJitter", 2.4), ("EqualJitter", 2.4), ("DecorrelatedJitter", 3.2):
             jittered = retry(getattr(backoff, f"{name}Backoff")(cap=1, base=0.1), 4)
-            assert told(tcp(library, any_server, retry=jittered)).patience == pytest.approx(longest)
+            assert told(tcp(library, any_server, retry=jittered)).retry_budget == pytest.approx(longest)
         none = told(tcp(library, any_server, retry=retry(backoff.NoBackoff(), 0)))
-        assert none.patience == 0
-        assert told(tcp(library, any_server, retry=retry(backoff.NoBackoff(), -1))).patience == math.inf
-        assert told(by_url(library, any_server)).patience == 0
+        assert none.retry_budget == 0
+        assert told(tcp(library, any_server, retry=retry(backoff.NoBackoff(), -1))).retry_budget == math.inf
+        assert told(by_url(library, any_server)).retry_budget == 0
 
     asyncio.run(main())
 
