@@ -139,7 +139,7 @@ async def _drain(done: threading.Event) -> None:
 
 
 def _has_pending_commands(session: Session) -> bool:
-    return session._is_busy() or (session._dialling and session._needs_connection())
+    return session._is_busy() or (session._connecting and session._needs_connection())
 
 
 class _IOService:

@@ -16,6 +16,8 @@ from .resp import PROBE, Command, Link, split
 class Relay:
     """Adapt any coroutine function that sends commands to Redis or Valkey, for use as the client of a lock.
 
+    ::
+
         relay = Relay(client.execute_command)  # create one per client, and keep it
         async with Lock(relay, "nightly"):
             ...

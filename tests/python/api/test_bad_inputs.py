@@ -229,7 +229,10 @@ def test_names_that_no_argument_has() -> None:
 
 def on_a_held_lock(key: str, tries: Callable[[Any], int], least: int, kind: Any = Redisson) -> None:
     async def main() -> None:
-        with ScriptedServer(lambda asked: GOOD[asked.verb]) as server:
+        replies = (
+            GOOD if kind is Redisson else {**GOOD, "RENEW": b":3000000\r\n"}
+        )  # a timed lock reads its TTL
+        with ScriptedServer(lambda asked: replies[asked.verb]) as server:
             client = redis.asyncio.Redis(host=server.host, port=server.port)
             lock = kind(client, key, 1000)
             assert await lock.acquire()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,16 +11,14 @@ import pytest
 
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs/timeouts.rst").read_text()
-SOURCES = {
-    path.name: re.sub(r"[\\\s]+", " ", path.read_text())
-    for folder in ("src", "aioredlock_c")
-    for path in (ROOT / folder).rglob("*.*")
-    if path.suffix in {".c", ".h", ".py"} and path.name not in {"__init__.py", "demo.py", "testing.py"}
-}
+SOURCES: dict[str, str] = defaultdict(str)  # by file name, which several folders may have
+for path in [*(ROOT / "src").rglob("*.[ch]"), *(ROOT / "aioredlock_c").rglob("*.py")]:
+    if path.name not in {"__init__.py", "demo.py", "testing.py"}:
+        SOURCES[path.name] += re.sub(r"[\\\s]+", " ", path.read_text())
 PLACE = re.compile(r"`(\w+\.\w+)`: (`[^`]+`(?:, `[^`]+`)*)")
 NUMBER = re.compile(r"(?<!\S)(\d[\d,]*(?:\.\d+)?)( ms| s)?\b")
 CONSTANT = re.compile(r"#define (\w+) \(\d+ \* ARL_(?:MS|SECOND)\)| ([A-Z_]+) = \d+\.\d+ #")
-KNOWN = {"ARL_MS": 0.001, "ARL_SECOND": 1.0, "ttl": 10.0, "lease": None}  # the page's lease lasts 10 s
+KNOWN = {"ARL_MS": 0.001, "ARL_SECOND": 1.0, "ttl": 10.0}  # the page's lease lasts 10 s
 
 
 def value_of(name: str, file: str) -> float | None:
