@@ -262,11 +262,12 @@ async def release_by_token(lock: RedisPyInterface, runner: Runner) -> None:
 
 
 def _finish_release(lock: RedisPyInterface, token: bytes, hold: KeyHold | None) -> None:
-    if hold is None or hold.open:  # else our own do_release has run, and the object may have its next holder
+    # Our own do_release has cleared the token of a renewed hold, and the object's next holder may have the same one.
+    if hold is None or hold.open or not hold.options.renewed:
         lock._arl_clear_token(token)
-        if hold is not None:
-            hold.detach()
-            holding.report_release(hold)
+    if hold is not None and hold.open:
+        hold.detach()
+        holding.report_release(hold)
 
 
 async def release_by_script(hold: KeyHold, runner: Runner, run_script: Callable[[], object]) -> None:

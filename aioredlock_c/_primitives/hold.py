@@ -45,13 +45,13 @@ class KeyHold(_core.Hold[Client, Session]):
     Attributes:
         on_lost: The loss callback for the lock's `on_lost` argument. Without one, a loss is logged.
         observation: The timing for `watch_locks`.
-        outlived_loop: The event loop has ended, and the key was left on the server until its `timeout`.
+        keeps_token: This timed hold has ended, with its event loop or by `do_release`, but `local.token` remains.
     """
 
     on_lost: LossCallback | None = None
     observation: Observation | None = None
     release_outcome = ReleaseOutcome.RELEASED
-    outlived_loop = False
+    keeps_token = False
     _loss_callbacks: list[LossCallback] | None = None
 
     @property
@@ -179,7 +179,7 @@ class KeyHold(_core.Hold[Client, Session]):
                         "lock %r was never released; it is now, at the end of its event loop", self.key
                     )
                 else:
-                    self.outlived_loop = True
+                    self.keeps_token = True
         finally:
             if extension is not None and not extension.done():
                 extension.set_result((cause, error))

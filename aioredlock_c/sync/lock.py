@@ -252,7 +252,9 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         run_script = functools.partial(RedisPyLock.do_release, self, expected_token)  # type: ignore[arg-type]
         if hold is None:
             return run_script()
-        self._arl_forget(hold)
+        if hold.options.renewed:  # a local hand-off passes its token to the next holder
+            self._arl_clear_token(hold.value)
+        self.local._arl_hold = None
         if self._arl_replaces(*RELEASE_SCRIPT):
             run_inline(redis_py_lock.release_by_script(hold, THREAD_RUNNER, run_script))
         else:
