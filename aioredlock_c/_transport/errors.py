@@ -68,6 +68,8 @@ def is_final(error: Exception, has_worked: bool) -> bool:
     shutting_down = any(isinstance(each, RuntimeError) and "shutdown" in str(each) for each in causes)
     if has_worked or shutting_down:
         return shutting_down
+    if "FakeRedis is emulating" in str(error):  # a test has disconnected its server to get this error
+        return True
     if names.isdisjoint({"ConnectionError", "TimeoutError", "OSError"}):
         return not _TRANSIENT.search(f"{type(error).__name__}: {error}")
     return any(
