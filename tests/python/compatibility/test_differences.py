@@ -1,0 +1,187 @@
+"""Demonstrate each intended difference with both locks, and keep the manual's list complete."""
+
+import asyncio
+import re
+import threading
+from pathlib import Path
+
+import pytest
+import redis
+from lock_differences import Difference
+from lock_forms import AsyncForm, done, form_fixture, in_form  # noqa: F401
+from redis.exceptions import LockError, LockNotOwnedError
+from support.proxy import Proxy
+
+from aioredlock_c import LockLostError, LockNotAcquiredError
+
+PAGE = Path(__file__).parents[3] / "docs" / "from-redis-py.rst"
+asyncio_only = pytest.mark.parametrize("form", [AsyncForm], indirect=True)
+
+
+@pytest.fixture(params=[True, False], ids=["ours", "redis-py"])
+def ours(request):
+    return request.param
+
+
+@pytest.fixture
+def admin(any_server, key):
+    yield any_server.admin()
+    any_server.admin().delete(key)
+
+
+@pytest.fixture
+def create(form, ours, key, admin):
+    defaults = {"redis": form.client(), "name": key, "timeout": 1000}
+    return lambda **arguments: (form.ours if ours else form.theirs)(**defaults | arguments)
+
+
+async def held(lock):
+    assert await done(lock.acquire())
+    return lock
+
+
+async def outcome(function, *args, **kwargs):
+    """Return the result of a call, or the class of its exception."""
+    try:
+        return await done(function(*args, **kwargs))
+    except Exception as error:
+        return type(error)
+
+
+def test_the_manual_has_the_same_list():
+    section = PAGE.read_text(encoding="utf-8").partition("\nDifferences\n---")[2]
+    assert re.findall(r"^(\S.*)\n   \S", section, re.MULTILINE) == [each.value for each in Difference]
+
+
+def test_every_difference_is_demonstrated():
+    assert {f"test_{each.name.lower()}" for each in Difference} <= set(globals())
+
+
+@in_form
+async def test_renewed(form, ours, create, admin, key):
+    lock = await held(create(timeout=None))
+    assert await outcome(lock.extend, 100) is await outcome(lock.reacquire) is (True if ours else LockError)
+    assert 0 < admin.pttl(key) <= 10_000 if ours else admin.pttl(key) == -1
+    await done(lock.release())
+
+
+@pytest.mark.wall_clock
+@in_form
+async def test_renewed_notices_later(form, ours, create, admin, key):
+    lock = await held(create(timeout=None))
+    admin.delete(key)
+    assert await done(create().acquire(blocking=False)) is not ours
+    admin.delete(key)
+    assert not await done(lock.owned())
+    assert await done(create().acquire(blocking=False))
+
+
+@in_form
+async def test_never_shortens(form, ours, create, admin, key):
+    lock = await held(create())
+    for shorten in lock.reacquire, lambda: lock.extend(1000, replace_ttl=True), lambda: lock.extend(-4000):
+        admin.expire(key, 5000)
+        assert await done(shorten())
+        assert round(admin.ttl(key), -3) == (5000 if ours else 1000)
+    await done(lock.do_extend(100, True))
+    assert admin.ttl(key) <= 100
+
+
+@in_form
+async def test_loss_is_final(form, ours, create, admin, key):
+    lock = await held(create())
+    assert not ours or lock.remaining() <= 990
+    token = admin.getdel(key)
+    assert not await done(lock.owned())
+    admin.set(key, token, ex=1000)
+    assert await done(lock.owned()) is not ours
+    assert await outcome(lock.reacquire) is (LockLostError if ours else True)
+
+
+@pytest.mark.wall_clock
+@in_form
+async def test_queued(form, ours, create, admin, key):
+    lock = await held(create(timeout=None))
+    await done(lock.do_release(lock.local.token))
+    assert (lock.local.token is None) is ours
+    admin.set(key, "foreign", px=100 if ours else 50_000)  # either expires within the wait
+    assert await done(create(sleep=200).acquire(blocking_timeout=100)) is ours
+
+
+@in_form
+async def test_outages(form, ours, create):
+    with Proxy(form.server.host, form.server.port) as proxy:
+        lock = create(redis=form.client(port=proxy.port, retry=None))
+        proxy.refuse()
+        recovery = threading.Timer(0.05 if ours else 1000, proxy.accept)
+        recovery.start()
+        result = await outcome(lock.acquire)
+        recovery.cancel()
+        recovery.join()
+        assert result is (True if ours else redis.ConnectionError)
+        await outcome(lock.release)
+
+
+@in_form
+async def test_self_deadlock(form, ours, create):
+    lock = create(timeout=1000 if ours else 0.05)  # redis-py waits until its own key expires
+    await done(form.enter(lock))
+    assert await outcome(lock.acquire) is (RuntimeError if ours else True)
+    await outcome(form.exit, lock)
+
+
+@in_form
+async def test_validation(form, ours, create):
+    for attribute, value, error in [
+        ("timeout", 0, ValueError),
+        ("timeout", 0.049, ValueError),
+        ("timeout", "60", TypeError),
+        ("sleep", -1, ValueError),
+        ("name", "", ValueError),
+        ("name", "x" * (64 * 1024 + 1), ValueError),
+    ]:
+        assert (await outcome(create, **{attribute: value}) is error) is ours
+        assert await outcome(setattr, create(), attribute, value) is (error if ours else None)
+
+
+@in_form
+async def test_subclasses(form, ours, create, admin, key):
+    lock = await held(create(blocking=False))
+    admin.set(key, "foreign")
+    assert await outcome(lock.release) is (LockLostError if ours else LockNotOwnedError)
+    assert await outcome(form.enter, lock) is (LockNotAcquiredError if ours else LockError)
+    assert issubclass(LockLostError, LockNotOwnedError)
+    assert issubclass(LockNotAcquiredError, LockError)
+
+
+@in_form
+async def test_block_error_wins(form, ours, create, admin, key):
+    lock = await done(form.enter(create()))
+    admin.delete(key)
+    assert await outcome(form.exit, lock, KeyError()) in ((None, False) if ours else (LockNotOwnedError,))
+
+
+@in_form
+async def test_hold_keeps_key(form, ours, create, admin, key):
+    for attribute, value in ("name", key + "-other"), ("redis", form.client(db=1)):
+        lock = await held(create())
+        setattr(lock, attribute, value)
+        assert await outcome(lock.release) is (None if ours else LockNotOwnedError)
+        assert admin.delete(key) == (0 if ours else 1)
+
+
+@asyncio_only
+@in_form
+async def test_text_name(form, ours, create):
+    assert create(name=b"job").name == ("job" if ours else b"job")
+    assert create(name=b"\xff").name == b"\xff"
+
+
+@asyncio_only
+@in_form
+async def test_shared_object(form, ours, create, admin, key):
+    lock = await held(create())
+    admin.delete(key)
+    assert await asyncio.create_task(lock.acquire(blocking=False))
+    assert await outcome(lock.release) is (LockLostError if ours else None)
+    assert admin.exists(key) == ours
