@@ -23,12 +23,11 @@ ATTRIBUTES = {
 ACQUIRE = {
     "blocking": [None, True, False, 0],
     "blocking_timeout": ATTRIBUTES["blocking_timeout"],
-    "sleep": [None, 0.001],
 }
-NOT_POSITIVE = (
-    [0, -300] if redis.VERSION >= (8, 2) else []
-)  # earlier scripts delete the key and return success
-EXTEND = {"additional_time": SECONDS + NOT_POSITIVE, "replace_ttl": [False, True]}
+EXTEND = {"additional_time": SECONDS, "replace_ttl": [False, True]}
+if redis.VERSION >= (8, 2):
+    ACQUIRE["sleep"] = [None, 0.001]  # new in the asyncio form
+    EXTEND["additional_time"] = [*SECONDS, 0, -300]  # earlier scripts delete the key and report success
 SCRIPTS = ["lua_release", "lua_extend", "lua_reacquire"]
 METHODS = ["acquire", "release", "do_acquire", "do_release", "do_extend", "do_reacquire"]
 

@@ -207,8 +207,9 @@ class Machine(RuleBasedStateMachine):
 
     @initialize(first=choices(ATTRIBUTES), second=choices(ATTRIBUTES))
     def create(self, first, second):
-        self.comparison = Comparison(self.form, self.connections, [first, second])
-        self.form.run(self.comparison.start())
+        comparison = Comparison(self.form, self.connections, [first, second])
+        self.form.run(comparison.start())
+        self.comparison = comparison
 
     # One rule, because Hypothesis disables rules at random, and a program without acquire tests little.
     @rule(index=st.sampled_from([0, 0, 1]), action=st.one_of(ACTIONS))
