@@ -1,6 +1,7 @@
 """Random programs behave the same with our Lock and with redis-py's, except as `Difference` lists.
 
 For a long run, set AIOREDLOCK_TEST_PROGRAMS to the number of programs per form, and AIOREDLOCK_TEST_SEED to any number.
+Pass `-o faulthandler_timeout=0` if it takes more than four minutes.
 """
 
 import gc
