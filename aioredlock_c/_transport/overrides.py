@@ -26,7 +26,7 @@ def overrides_commands(client: object) -> bool:
         method = getattr(client, name, None)
         if method is None or (type(method) is MethodType and id(method.__func__) in _library_functions):
             continue
-        if not _is_library_code(method):
+        if not is_library_code(method):
             return True
     return False
 
@@ -50,7 +50,7 @@ def verbatim_executor(client: Client) -> Callable[..., object]:
         return execute
     target = getattr(execute, "__self__", client)  # the client behind a proxy
     for method in execute_methods(type(target)):
-        if _is_library_code(original := inspect.unwrap(method)):
+        if is_library_code(original := inspect.unwrap(method)):
             return MethodType(original, target)
     raise TypeError(
         f"Cannot send a lock command through {type(client).__name__} without rewriting its key twice. "
@@ -58,7 +58,8 @@ def verbatim_executor(client: Client) -> Callable[..., object]:
     )
 
 
-def _is_library_code(method: object) -> bool:
+def is_library_code(method: object) -> bool:
+    """Tell whether a method is the client library's own, apart from known tracing wrappers."""
     function = without_tracing(method)
     if type(function) is not FunctionType or package_of(function) not in _PASS_KEYS_UNCHANGED:
         return False

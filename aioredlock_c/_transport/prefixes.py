@@ -1,14 +1,15 @@
 """Resolve the key of a lock whose client rewrites keys, as Celery's does with `global_keyprefix`.
 
-Lock commands bypass the client, so the client sends a script that returns the key as the server received it. The result
-is never cached: a prefix may depend on the client object, the name or a context variable.
+Lock commands bypass the client, so its overrides are run on a sample command. If that is not possible, the client sends
+a script that returns the key as the server received it. The result is never cached: a prefix may depend on the client
+object, the name or a context variable.
 """
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 import functools
-import math
+import inspect
 import time
 import weakref
 from asyncio import sleep  # the application's tests may replace asyncio.sleep
@@ -19,10 +20,11 @@ from .._log import log
 from .clients import Client
 from .detect import effective_client, encoding_of
 from .detect import may_rewrite_keys as may_rewrite_keys
+from .dry_run import DryRun
 from .errors import is_permanent, names_of
 from .overrides import record_rewrite
-from .queries import send, send_sync, written_key
-from .redis_py import errors_of, pool_or_client
+from .queries import QUERY_TIMEOUT, send, send_sync, written_key
+from .redis_py import pool_or_client
 
 FIRST_RETRY_DELAY = 0.05  # seconds; it doubles with each failure
 MAX_RETRY_DELAY = 0.4  # seconds
@@ -46,13 +48,16 @@ async def resolve_key(client: Client, name: str | bytes, timeout: float) -> str:
     if not may_rewrite_keys(effective_client(client)):
         return _decoded(effective_client(client), name)
     backoff = _Backoff(client, timeout)
+    dry_run = DryRun(client, name)
+    with contextlib.suppress(Exception):  # the real command raises it again
+        if inspect.isawaitable(reply := dry_run.start()):
+            async with compat.timeout(backoff.attempt_time()):
+                await reply
+    if (key := dry_run.key()) is not None:
+        return _checked(client, name, key)
     while True:
-        limit = max(backoff.remaining(), MIN_ATTEMPT_TIME) if 0 < timeout < math.inf else None
         try:
-            async with compat.timeout(limit):
-                return _resolved(client, name, await send(client, written_key(name)))
-        except asyncio.TimeoutError:
-            raise errors_of(type(client)).TimeoutError(f"lock {name!r}: the server does not answer") from None
+            return _resolved(client, name, await send(client, written_key(name), backoff.attempt_time()))
         except Exception as error:
             if (delay := backoff.delay_after(error)) is None:
                 raise
@@ -64,6 +69,11 @@ def resolve_key_sync(client: Client, name: str | bytes, timeout: float) -> str:
     if not may_rewrite_keys(effective_client(client)):
         return _decoded(effective_client(client), name)
     backoff = _Backoff(client, timeout)
+    dry_run = DryRun(client, name)
+    with contextlib.suppress(Exception):  # the real command raises it again
+        dry_run.start()
+    if (key := dry_run.key()) is not None:
+        return _checked(client, name, key)
     while True:
         try:
             return _resolved(client, name, send_sync(client, written_key(name)))
@@ -77,12 +87,15 @@ class _Backoff:
     """Decides whether and when to repeat a failed attempt."""
 
     def __init__(self, client: Client, timeout: float) -> None:
-        self._client = client
+        self._client, self._waits = client, timeout > 0
         self._deadline = _monotonic() + timeout
         self._delay = FIRST_RETRY_DELAY
 
     def remaining(self) -> float:
         return self._deadline - _monotonic()
+
+    def attempt_time(self) -> float:
+        return min(max(self.remaining(), MIN_ATTEMPT_TIME), QUERY_TIMEOUT) if self._waits else QUERY_TIMEOUT
 
     def delay_after(self, error: Exception) -> float | None:
         """Return the seconds to sleep before the next attempt, or None to give up."""
@@ -105,8 +118,13 @@ def _decoded(client: Client, name: str | bytes) -> str:
 
 
 def _resolved(client: Client, name: str | bytes, reply: bytes) -> str:
-    pool, key = pool_or_client(client), _decoded(client, reply)
+    pool = pool_or_client(client)
     _working_pools[id(pool)] = pool
+    return _checked(client, name, reply)
+
+
+def _checked(client: Client, name: str | bytes, written: str | bytes) -> str:
+    key = _decoded(client, written)
     if key != _decoded(client, name):
         record_rewrite(client)
         _warn_of_earlier_releases()

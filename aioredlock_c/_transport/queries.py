@@ -113,6 +113,11 @@ def written_key(name: Argument) -> Query[bytes]:
     return Query(name, ("EVAL", "return KEYS[1]", "1", name), ("KEY",), _string)
 
 
+def key_request(client: Client, name: Argument) -> tuple[object, ...]:
+    """Return the arguments of `evalsha` with which `written_key` is sent."""
+    return _REWRITTEN_SHA, 1, _encode_binary(client, name), "KEY"
+
+
 def fencing_token(name: Argument, server_key: str, uuid: str, cluster: bool) -> Query[int | None]:
     """Request a new fencing token. The result is None if the key does not hold `uuid`.
 
@@ -131,8 +136,10 @@ def can_send_sync(client: object) -> bool:
     return not isinstance(effective_client(client), Relay)
 
 
-async def send(client: Client, query: Query[T]) -> T:
+async def send(client: Client, query: Query[T], limit: float = QUERY_TIMEOUT) -> T:
     """Send a query through any client, and repeat it once if the connection was dead.
+
+    `limit` is the timeout in seconds of the first attempt. It starts when the query gets its turn in the pool.
 
     Raises:
         Exception: the client's own errors, without credentials.
@@ -140,7 +147,7 @@ async def send(client: Client, query: Query[T]) -> T:
     request = _request_for(effective_client(client), query)
     limiter = task_limiter(request.client, request.node)
     try:
-        return await limiter.run(request.send)
+        return await limiter.run(functools.partial(request.send, limit))
     except UnicodeDecodeError:  # aioredis, and redis-py 5.0.0 with hiredis, ignore RAW_REPLY
         if isinstance(request.client, Relay):
             raise
@@ -176,9 +183,9 @@ class _Request(Generic[T]):
         self.client, self.node, self._query = client, node, query
         self._arguments = [each if each.isascii() else _encode_binary(client, each) for each in arguments]
 
-    async def send(self) -> T:
+    async def send(self, first_limit: float = QUERY_TIMEOUT) -> T:
         handled = sys.exc_info()[1]
-        for limit in QUERY_TIMEOUT, RETRY_TIMEOUT:
+        for limit in first_limit, RETRY_TIMEOUT:
             try:
                 async with timeout(limit):
                     if is_blocking(self.client):

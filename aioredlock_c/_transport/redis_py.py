@@ -74,7 +74,8 @@ def errors_of(cls: object) -> Errors:
 # ---- clients and pools ----
 
 # The methods through which a script of redis-py's lock passes. A subclass can rewrite keys in any of them.
-COMMAND_METHODS = ("evalsha", "execute_command", "_execute_command")
+LOW_LEVEL_EXECUTE = "_execute_command"
+COMMAND_METHODS = ("evalsha", "execute_command", LOW_LEVEL_EXECUTE)
 
 # The option of `execute_command` with which the libraries fetch binary replies, as for DUMP.
 RAW_REPLY: Mapping[str, object] = {"NEVER_DECODE": True}

@@ -236,7 +236,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         """Ask the server who holds the lock.
 
         Returns:
-            The host, process ID and label, as in `web-3:4711:billing`; the token if the holder has not called
+            The host, process ID and label, separated by colons; the token if the holder has not called
             `label_locks`; or None if the lock is free.
 
         Raises:

@@ -5,6 +5,7 @@ import contextvars
 import functools
 import math
 import types
+from unittest import mock
 
 import pytest
 import redis
@@ -26,7 +27,7 @@ ASYNC = Kind("redis.asyncio", "tcp")
 both_forms = pytest.mark.parametrize("kind", [ASYNC, Kind("redis", "tcp")], ids=str)
 
 
-def prefixing(base, prefix=lambda: "shop:", every_key=False):
+def prefixing(base, prefix=lambda: "shop:", every_key=False, calls_super=True):
     """Derive a client that rewrites only what redis-py's lock sends, or every key."""
 
     class Prefixing(base):
@@ -39,7 +40,9 @@ def prefixing(base, prefix=lambda: "shop:", every_key=False):
                 places = [1]
             for i in places:
                 command[i] = (prefix().encode() if isinstance(command[i], bytes) else prefix()) + command[i]
-            return super().execute_command(*command, **options)
+            if calls_super:
+                return super().execute_command(*command, **options)
+            return base.execute_command(self, *command, **options)
 
     return Prefixing
 
@@ -99,7 +102,11 @@ def test_queries_address_the_rewritten_key(run, cluster, other_server, kind, eve
     servers = cluster.primaries if kind.topology == "cluster" else [other_server]
 
     async def main():
-        client = connect(prefixing(kind.client_class, every_key=every_key), servers[0], decode_responses=True)
+        client = connect(
+            prefixing(kind.client_class, every_key=every_key, calls_super=every_key),
+            servers[0],
+            decode_responses=True,
+        )
         for name in key, f"{key}%41ä", f"{key}\udcff\0":
             for server in servers:
                 server.admin().script_flush()
@@ -120,8 +127,47 @@ def test_queries_address_the_rewritten_key(run, cluster, other_server, kind, eve
 def test_a_user_without_script_load_and_with_only_prefixed_keys(server_kind):
     with running_server(server_kind) as server:
         server.admin().execute_command(*"ACL SETUSER shop on >s3cret ~shop:* +eval +evalsha".split())
-        with connect(prefixing(redis.Redis), server, username="shop", password="s3cret") as client:
+        with connect(
+            prefixing(redis.Redis, calls_super=False), server, username="shop", password="s3cret"
+        ) as client:
             assert resolve_key_sync(client, "job", 0) == "shop:job"
+
+
+@pytest.mark.parametrize("kind", kinds("tcp"), ids=str)
+def test_a_subclass_needs_no_connection_and_stays_usable(run, any_server, kind):
+    class Counting(kind.client_class):
+        __slots__ = ("prefix",)
+        calls = 0
+
+        def evalsha(self, digest, count, key, *arguments):
+            self.calls += 1
+            return super().evalsha(digest, count, getattr(self, "prefix", "") + key, *arguments)
+
+    async def main():
+        client = connect(Counting, any_server)
+        client.prefix = "shop:"
+        connection_id, attributes = await resolved(client.client_id()), set(vars(client))
+        with mock.patch.object(client.connection_pool, "get_connection", side_effect=AssertionError):
+            assert [await resolve(kind, client, "job") for _ in range(2)] == ["shop:job"] * 2
+        assert client.calls == 2 and set(vars(client)) == attributes | {"calls"}
+        assert await resolved(client.client_id()) == connection_id
+        await close(client)
+
+    run(main)
+
+
+def test_a_patch_beneath_a_subclass_is_not_missed(any_server, monkeypatch):
+    with connect(prefixing(redis.Redis), any_server) as client:
+        assert resolve_key_sync(client, "job", 0) == "shop:job"
+        original = redis.Redis.execute_command
+
+        def patched(self, *command, **options):
+            if command[0] == "EVALSHA":
+                command = (*command[:3], f"all:{command[3]}", *command[4:])
+            return original(self, *command, **options)
+
+        monkeypatch.setattr(redis.Redis, "execute_command", patched)
+        assert resolve_key_sync(client, "job", 0) == "all:shop:job"
 
 
 def test_one_warning_and_only_for_a_changed_key(any_server, caplog):
