@@ -63,7 +63,8 @@ def seconds(
             number = math.inf if operator.gt(value, 0) else -math.inf  # type: ignore[arg-type]
     if not number >= minimum:
         _reject(argument, "be a number of seconds" + (f" >= {minimum}" if minimum > -math.inf else ""), value)
-    return number
+    # An int stays one: applications pass `lock.timeout` on to commands such as EXPIRE.
+    return value if type(value) is int and value == number else number
 
 
 def finite_seconds(argument: str, value: Seconds) -> float:

@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple
 
 from . import _core
 from ._background.callbacks import run_later
+from ._compat.cpython import raised_by_signal_handler
 from ._compat.event_loop import report
 from ._log import log
 from .exceptions import LockLostError
@@ -119,7 +120,9 @@ class Observation:
                 if observer in _observers:
                     self._context.run(observer.callback, event)
             except Exception as error:
-                if self._threaded:
-                    log.error(_CALLBACK_FAILED, exc_info=error)
-                else:
+                if not self._threaded:
                     report(asyncio.get_running_loop(), error, _CALLBACK_FAILED)
+                elif raised_by_signal_handler(error):  # for example Celery's soft time limit
+                    raise
+                else:
+                    log.error(_CALLBACK_FAILED, exc_info=error)

@@ -95,7 +95,7 @@ class LockOptions(_core.Options):
         )
 
 
-_shared_lock_options = functools.lru_cache(maxsize=128)(LockOptions)
+_shared_lock_options = functools.lru_cache(maxsize=128, typed=True)(LockOptions)
 
 
 def lock_options(

@@ -93,6 +93,8 @@ class PermitTable(Generic[PermitT]):
             candidates = [entry for entry in entries if entry.scope and entry.scope.frame_id is None]
             acquired = [entry for entry in entries if entry.scope is None and entry.hold.open]
             own = _newest_of(owner, candidates) or _newest_of(owner, acquired)
+            if not own and not candidates:  # a `with` statement, whose exit a wrapper function has hidden
+                own = _newest_of(owner, [entry for entry in entries if entry.scope])
         if own:
             return self._take(own[0])
         if not candidates:

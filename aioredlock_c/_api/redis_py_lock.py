@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
+import inspect
 import math
 import time
 import uuid
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 GivenT = TypeVar("GivenT")
+_UNSET = object()
 
 # What a subclass, an assignment or a mock can replace, by the step that it changes.
 RELEASE_SCRIPT = ("lua_release", "LUA_RELEASE_SCRIPT")
@@ -68,6 +70,9 @@ class Computed(Generic[T]):
 class Argument(Generic[T, GivenT]):
     """A constructor argument as an attribute. An assignment is validated, and applies from the next call on."""
 
+    def __init__(self, name: str = "", class_value: object = _UNSET) -> None:
+        self._name, self._class_value = name, class_value
+
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
 
@@ -76,7 +81,14 @@ class Argument(Generic[T, GivenT]):
     @overload
     def __get__(self, lock: RedisPyInterface, owner: type | None = None) -> T: ...
     def __get__(self, lock: RedisPyInterface | None, owner: type | None = None) -> object:
-        return self if lock is None else lock._arl_argument(self._name)
+        if lock is None:
+            return self if self._class_value is _UNSET else self._class_value
+        try:
+            return lock._arl_argument(self._name)
+        except AttributeError:
+            if self._class_value is _UNSET:
+                raise
+            return self._class_value
 
     def __set__(self, lock: RedisPyInterface, value: GivenT) -> None:
         previous = getattr(lock, self._name, None)
@@ -133,6 +145,15 @@ class RedisPyInterface:
         lua_release = _script("LUA_RELEASE_SCRIPT")
         lua_extend = _script("LUA_EXTEND_SCRIPT")
         lua_reacquire = _script("LUA_REACQUIRE_SCRIPT")
+
+    def __init_subclass__(cls, **options: object) -> None:
+        """Keep a class attribute such as `timeout = 30` from hiding the instance's value, as in redis-py."""
+        super().__init_subclass__(**options)
+        for name, member in vars(RedisPyInterface).items():
+            if isinstance(member, Argument) and not hasattr(
+                value := inspect.getattr_static(cls, name), "__get__"
+            ):
+                setattr(cls, name, Argument(name, value))
 
     def _arl_set_arguments(self, redis: Client, name: object, options: LockOptions) -> None:
         """Validate the client and the name, and store all three. After an error, nothing has changed."""

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from .. import _process
 from .._compat import clock, gevent
+from .._compat.cpython import call_before_joining_threads
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVarTuple, Unpack
@@ -117,9 +118,9 @@ def _sleep(seconds: float) -> None:
 
 _service = _CallbackService()
 _process.register(_service)
-atexit.register(
-    _service.stop
-)  # also flush earlier, before the exit handler of `logging` closes the log handlers
+# Also flush earlier, before the exit handler of `logging` closes the log handlers.
+atexit.register(_service.stop)
+call_before_joining_threads(_service.stop)
 
 
 def run_later(callback: Callable[[Unpack[Args]], object], *args: Unpack[Args]) -> None:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import atexit
+import contextlib
 import contextvars
 import functools
 import os
+import signal
 import sys
 import threading
+import traceback
 from collections.abc import Callable
 
 from .._core import _call_pending, _leak
@@ -48,6 +51,23 @@ def call_after_fork_returns(callback: Callable[[], object]) -> None:
     if sys.platform != "win32":
         # The hook is not a Python function, because CPython 3.13 would make the pending call inside it.
         os.register_at_fork(after_in_parent=functools.partial(_call_pending, callback))
+
+
+def raised_by_signal_handler(error: BaseException) -> bool:
+    """Return whether the traceback includes an installed signal handler. Nothing else marks such an exception."""
+    handlers = set()
+    for number in signal.valid_signals():
+        handler = signal.getsignal(number)
+        while isinstance(handler, functools.partial):
+            handler = handler.func
+        handlers |= {getattr(function, "__code__", None) for function in (handler, type(handler).__call__)}
+    return any(frame.f_code in handlers for frame, _ in traceback.walk_tb(error.__traceback__))
+
+
+def call_before_joining_threads(callback: Callable[[], object]) -> None:
+    """Call `callback` when the main thread ends, before `atexit` handlers. Children of multiprocessing skip those."""
+    with contextlib.suppress(RuntimeError):  # the main thread has ended already
+        threading._register_atexit(callback)  # type: ignore[attr-defined]
 
 
 def call_after_exit_handlers(callback: Callable[[], object]) -> None:

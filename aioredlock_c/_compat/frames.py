@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dis
 import sys
+from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass
 from types import FrameType
 
@@ -37,7 +38,7 @@ class Scope:
 
     Attributes:
         frame_id: Identifies the frame of a `with` statement, which lives until the statement ends.
-        delegate: The ExitStack or the wrapping context manager.
+        delegate: Identifies the ExitStack or the wrapping context manager.
     """
 
     frame_id: int | None = None
@@ -50,14 +51,19 @@ class Scope:
         return self.delegate is not None and self.delegate is other.delegate
 
 
-def caller_scope(*, entering: bool) -> Scope:
-    """Describe the code that called, or awaits, the function that calls this one."""
+def caller_scope(manager: object, *, entering: bool) -> Scope:
+    """Describe the code that called, or awaits, the method of `manager` that calls this function."""
     frame = sys._getframe(1).f_back
+    while frame is not None and frame.f_code.co_name in _DELEGATING and frame.f_code.co_argcount:
+        delegate = frame.f_locals.get(frame.f_code.co_varnames[0])
+        if isinstance(delegate, (ExitStack, AsyncExitStack)):
+            # pop_all() moves this deque to a new stack.
+            return Scope(delegate=getattr(delegate, "_exit_callbacks", delegate))
+        if delegate is not manager:  # otherwise it is a subclass's override
+            return Scope(delegate=delegate)
+        frame = frame.f_back
     if frame is None:
         return Scope()
-    code = frame.f_code
-    if code.co_name in _DELEGATING and code.co_argcount:
-        return Scope(delegate=frame.f_locals.get(code.co_varnames[0]))
     return Scope(id(frame)) if not entering or _begins_with_statement(frame) else Scope()
 
 

@@ -14,6 +14,7 @@ from .hold import KeyHold
 from .mutex import Mutex
 from .protocols import Owner
 
+MAX_ORDERED = 4  # so few mutexes are searched in order; collisions cannot cost many round trips
 MIN_QUEUE_TIME = 0.001  # seconds; no time at all would mean one more attempt, with its own reply timeout
 
 
@@ -52,8 +53,10 @@ class AnyOf:
         return await self._wait_for_first(owner, wait_policy(True, max(deadline - clock(), MIN_QUEUE_TIME)))
 
     async def _search(self, owner: Owner) -> KeyHold | None:
-        cursor, step = self.cursor, 0
-        index = jitter.randrange(self.count) if cursor.index is None else cursor.index % self.count
+        cursor, ordered = self.cursor, self.count <= MAX_ORDERED
+        if cursor.index is None:
+            cursor.index = 0 if ordered else jitter.randrange(self.count)
+        index, step = cursor.index % self.count, 1 if ordered else None
         cursor.index = following = index + 1
         for _ in range(self.count):
             if hold := await self.mutex_at(index).acquire(owner, ONE_ATTEMPT):

@@ -31,8 +31,8 @@ def check_self_wait(waiting: Hold, held: Hold, *, unlimited: bool, same_lock: bo
         RuntimeError: The deadlock is certain without asking the server.
     """
     if waiting.thread is None:
-        # Any task can release what acquire() took through another object.
-        fatal = unlimited and (held.in_block or same_lock)
+        # Any task can release what acquire() took through another object, and a timeout ends the hold.
+        fatal = unlimited and (held.in_block or (same_lock and held.options.renewed))
     elif unlimited and (held.in_block or held.options.renewed):
         fatal = True
     else:

@@ -38,7 +38,7 @@ class DryRun:
         if base is not None and vars(client).keys().isdisjoint(COMMAND_METHODS):
             beneath = getattr(base, "execute_command", None), getattr(client, LOW_LEVEL_EXECUTE, None)
             if all(method is None or is_library_code(method) for method in beneath):
-                self._twin_class = _twin_class(type(client), base)  # type: ignore[arg-type]
+                self._twin_class = _twin_class(type(client), base)
 
     def start(self) -> object:
         """Pass the command to the overrides. Raises whatever they raise."""

@@ -95,9 +95,10 @@ def unsupported(redis: object, blocking: bool = False) -> TypeError:
     name = f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins.")
     if isinstance(redis, type):
         name = f"the class {redis.__qualname__} itself"
-    elif kind.__module__ == "unittest.mock":
-        name += " (in tests, use aioredlock_c.testing.server(), which accepts any client, or fakeredis)"
-        return TypeError(f"redis must be {'a synchronous' if blocking else 'an asyncio'} client, not {name}")
+    elif blocking and kind.__module__ == "unittest.mock":
+        return TypeError(
+            f"redis must be a synchronous client, not {name}: in tests, use aioredlock_c.testing.server()"
+        )
     elif blocking:
         return TypeError(
             f"redis must be a synchronous client, not {name}: aioredlock_c.Lock takes those of asyncio"

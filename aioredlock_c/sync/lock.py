@@ -406,10 +406,16 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
 
     def _arl_recover_release(self, progress: _Progress) -> None:
         hold = progress.hold = progress.hold or self._arl_hold
-        if hold.acquired:
+        if not hold.acquired:
+            return
+        if self._arl_replaces(*RELEASE_STEPS):
+            # The key may or may not be deleted: no local hand-off, and the token remains for another release().
+            if self._arl_hold is hold:
+                self.local._arl_hold = None
+            submit(hold.detach)
+        else:
             self._arl_forget(hold)
-            # A replaced step may have deleted the key, so the lease must not be handed off.
-            submit(hold.detach if self._arl_replaces(*RELEASE_STEPS) else hold.abandon)
+            submit(hold.abandon)
 
     _arl_recover_exit = _arl_recover_release
 

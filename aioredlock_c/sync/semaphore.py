@@ -167,7 +167,9 @@ class Semaphore(SemaphoreBase[Lock], SignalGuard):
     # ---- called by SignalGuard ----
 
     def _arl_enter(self, progress: _Progress) -> Lock:
-        permit = self._arl_acquire(progress, self._arl_options.resolve_wait(), caller_scope(entering=True))
+        permit = self._arl_acquire(
+            progress, self._arl_options.resolve_wait(), caller_scope(self, entering=True)
+        )
         if permit is None:
             raise self._arl_not_acquired_error()
         return permit
@@ -196,7 +198,7 @@ class Semaphore(SemaphoreBase[Lock], SignalGuard):
         self._arl_permit(entry).release()
 
     def _arl_exit(self, progress: _Progress, raised: BaseException | None) -> None:
-        entry = self._arl_entry_to_release(progress, caller_scope(entering=False))
+        entry = self._arl_entry_to_release(progress, caller_scope(self, entering=False))
         if entry is not None:
             self._arl_permit(entry).__exit__(None, raised, None)
         elif progress.entries is None and raised is None:
@@ -222,7 +224,7 @@ class Semaphore(SemaphoreBase[Lock], SignalGuard):
         submit(self._arl_abandon_selected, progress, _this_thread(), None)
 
     def _arl_recover_exit(self, progress: _Progress) -> None:
-        submit(self._arl_abandon_selected, progress, _this_thread(), caller_scope(entering=False))
+        submit(self._arl_abandon_selected, progress, _this_thread(), caller_scope(self, entering=False))
 
     # ---- on the I/O thread ----
 

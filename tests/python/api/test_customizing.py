@@ -211,3 +211,32 @@ def test_on_lost_does_not_keep_a_forgotten_lock(form, key):
         form.run(main)
     finally:
         gc.enable()
+
+
+def test_a_class_attribute_is_only_a_default(form, key):
+    class Own(form.Lock):
+        timeout = 600
+
+        def __init__(self, client, timeout=None):
+            super().__init__(client, key, timeout or self.timeout)
+
+    async def main(client):
+        lock = Own(client, 30)
+        assert repr((Own.timeout, Own(client).timeout, lock.timeout)) == "(600, 600, 30)"
+        assert await done(lock.acquire(token="mine")) and 0 < form.admin.ttl(key) <= 30
+        await done(lock.release())
+
+    form.run(main)
+
+
+@pytest.mark.parametrize("replaced", ["lua_release", "do_release"])
+def test_a_failed_release_of_the_applications_can_be_repeated(form, key, replaced):
+    async def main(client):
+        lock = form.Lock(client, key, timeout=600)
+        assert await done(lock.acquire())
+        with mock.patch.object(lock, replaced, side_effect=ConnectionError), pytest.raises(ConnectionError):
+            await done(lock.release())
+        await done(lock.release())
+        assert not form.admin.exists(key)
+
+    form.run(main)

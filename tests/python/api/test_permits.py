@@ -122,11 +122,37 @@ def exit_stack(semaphore):
         yield stack.enter_context(semaphore)
 
 
-@pytest.mark.parametrize("generator", [with_statement, exit_stack])
+def moved_stack(semaphore):
+    with contextlib.ExitStack() as stack:
+        permit, moved = stack.enter_context(semaphore), stack.pop_all()
+    yield permit
+    moved.close()
+
+
+class OwnExit(sync.Semaphore):
+    def __exit__(self, *arguments):
+        return super().__exit__(*arguments)
+
+
+class OwnEnterAndExit(OwnExit):
+    def __enter__(self):
+        return super().__enter__()
+
+
+def test_a_wrapped_exit(api, monkeypatch):
+    monkeypatch.setattr(OwnExit, "__exit__", lambda *arguments: sync.Semaphore.__exit__(*arguments))
+    with OwnExit(api.redis, api.name, 3) as permit:
+        assert permit.locked()
+    assert not permit.locked()
+
+
+@pytest.mark.parametrize("kind", [sync.Semaphore, OwnExit, OwnEnterAndExit])
+@pytest.mark.parametrize("generator", [with_statement, exit_stack, moved_stack])
 @pytest.mark.parametrize(
     "finish", [list, lambda each: on_a_new_thread(list, each)], ids=["here", "elsewhere"]
 )
-def test_interleaved_generators(api, generator, finish):
+def test_interleaved_generators(api, kind, generator, finish):
+    api = kind(api.redis, api.name, 3)
     generators = [generator(api) for _ in range(3)]
     permits = [next(each) for each in generators]
     for index, expected in (1, [True, False, True]), (0, [False, False, True]), (2, [False] * 3):
@@ -174,5 +200,20 @@ def test_callers_that_arrive_together_try_different_permits(run, any_server, key
             async with Semaphore(client, key, 30) as permit:
                 first_choices.add(permit.name)
         assert len(first_choices) > 1
+
+    run(main, any_server)
+
+
+def test_locked_counts_tasks_that_are_still_acquiring(run, any_server, key):
+    async def main(client):
+        semaphore = Semaphore(client, key, 2)
+
+        async def request():
+            if semaphore.locked():
+                return 429
+            async with semaphore:
+                return 200
+
+        assert await asyncio.gather(*(request() for _ in range(4))) == [200, 200, 429, 429]
 
     run(main, any_server)

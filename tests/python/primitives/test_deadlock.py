@@ -38,3 +38,14 @@ def test_a_deleted_lock_with_a_timeout_can_be_acquired_again(form, key):
             assert await done(lock.acquire())
 
     form.run(main)
+
+
+def test_outside_a_block_a_timeout_ends_the_wait(form, key):
+    async def main(client):
+        lock = form.Lock(client, key, timeout=3600)
+        assert await done(lock.acquire())
+        form.admin.pexpire(key, 200)
+        assert await done(lock.acquire())
+        await done(lock.release())
+
+    form.run(main)

@@ -1,11 +1,13 @@
 """What runs on the calling thread: observers, queries, and the rollback of an interrupted acquire."""
 
 import contextvars
+import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
+from support.programs import run_clean
 from support.waiting import eventually
 
 from aioredlock_c import watch_locks
@@ -91,3 +93,42 @@ def test_an_interruption_in_a_subclasses_acquire_leaves_no_key(client, key, toke
     with pytest.raises(KeyboardInterrupt), lock:
         pytest.fail("entered")
     eventually(lambda: not client.exists(key))
+
+
+def test_an_observers_error_is_logged_but_a_signal_handlers_propagates(client, key, caplog):
+    def time_limit(*_):
+        raise TimeoutError
+
+    previous = signal.signal(signal.SIGUSR1, time_limit)
+    stops = [watch_locks(lambda event: 1 / 0), watch_locks(lambda event: signal.raise_signal(signal.SIGUSR1))]
+    try:
+        with pytest.raises(TimeoutError), Lock(client, key):
+            pytest.fail("entered")
+    finally:
+        for stop in stops:
+            stop()
+        signal.signal(signal.SIGUSR1, previous)
+    assert "ZeroDivisionError" in caplog.text
+    eventually(lambda: not client.exists(key))
+
+
+def test_a_forked_worker_flushes_its_log_records(any_server, key):
+    source = """
+import logging, multiprocessing, sys, time, redis
+from aioredlock_c.sync import Lock
+
+class Slow(logging.Handler):
+    def emit(self, record):
+        time.sleep(0.1)
+        print(record.getMessage(), flush=True)
+
+def work():
+    lock = Lock(redis.Redis(port=int(sys.argv[1])), sys.argv[2])
+    lock.acquire()
+    lock.redis.delete(lock.name)
+    lock.owned()
+
+logging.getLogger("aioredlock_c").addHandler(Slow())
+multiprocessing.get_context("fork").Process(target=work).start()
+"""
+    assert "was lost" in run_clean(source, any_server.port, key, flags=())
