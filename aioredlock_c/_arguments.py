@@ -52,7 +52,9 @@ def seconds(
     argument: str, value: Seconds, minimum: float = 0, expected: str = "a number of seconds"
 ) -> float:
     """Return a duration of at least `minimum` seconds, which may be infinite."""
-    if isinstance(value, timedelta):
+    if type(value) is float:
+        number = value
+    elif isinstance(value, timedelta):
         number = value.total_seconds()
     elif isinstance(value, bool) or not (hasattr(value, "__float__") or hasattr(value, "__index__")):
         raise TypeError(f"{argument} must be {expected}, not {type(value).__name__}")

@@ -7,7 +7,7 @@ import functools
 import importlib
 import importlib.util
 from collections.abc import Sequence
-from typing import TypeGuard, TypeVar, cast
+from typing import NamedTuple, TypeGuard, TypeVar, cast
 
 from .._core import _set_test_double
 from .._log import log
@@ -47,6 +47,32 @@ def effective_client(client: T) -> T | Relay:
 # ---- kinds of clients ----
 
 
+class _Traits(NamedTuple):
+    """What follows from a client's classes. It is cached, because every new lock checks its client."""
+
+    blocking: bool
+    helper: str | None  # one of _CLIENT_HELPERS
+
+
+def _traits_of(client: object) -> _Traits:
+    connection_class = getattr(pool_or_client(client), "connection_class", None)
+    client_class: type = type(client)
+    return _classify(client_class, connection_class if isinstance(connection_class, type) else None)
+
+
+@functools.lru_cache(maxsize=64)
+def _classify(client_class: type, connection_class: type | None) -> _Traits:
+    library, _, module = (library_module(connection_class) or library_module(client_class)).partition(".")
+    helpers = [
+        base.__name__
+        for base in client_class.__mro__
+        if base.__name__ in _CLIENT_HELPERS and library_of(base)
+    ]
+    return _Traits(
+        library in ("redis", "valkey") and not module.startswith("asyncio"), next(iter(helpers), None)
+    )
+
+
 def is_cluster(client: object) -> TypeGuard[ClusterClient]:
     """Tell whether the client is a RedisCluster or a ValkeyCluster."""
     return not hasattr(client, "connection_pool") and any(
@@ -57,9 +83,7 @@ def is_cluster(client: object) -> TypeGuard[ClusterClient]:
 
 def is_blocking(client: object) -> bool:
     """Tell whether the client is a synchronous one."""
-    connection_class = getattr(pool_or_client(client), "connection_class", None)
-    library, _, module = (library_module(connection_class) or library_module(type(client))).partition(".")
-    return library in ("redis", "valkey") and not module.startswith("asyncio")
+    return _traits_of(client).blocking
 
 
 def may_rewrite_keys(client: object) -> bool:
@@ -84,10 +108,10 @@ def pools_of(client: object, blocking: bool = False) -> Sequence[object]:
         TypeError: the client is not supported.
     """
     client = effective_client(client)
-    for base in type(client).__mro__:
-        if base.__name__ in _CLIENT_HELPERS and library_of(base):
-            raise TypeError(f"redis must be the client itself, not its {base.__name__}")
-    if blocking is not is_blocking(client) and not isinstance(client, Relay):
+    traits = _traits_of(client)
+    if traits.helper:
+        raise TypeError(f"redis must be the client itself, not its {traits.helper}")
+    if blocking is not traits.blocking and not isinstance(client, Relay):
         raise unsupported(client, blocking)
     return nodes_of(client) if is_cluster(client) else [_pool_of(client)]
 

@@ -20,7 +20,7 @@ UNEXPECTED_DATA = "The server said more than it was asked while connecting"
 SUPPORTED = (
     "redis.asyncio.Redis or RedisCluster (redis-py 5.0 or later), valkey.asyncio.Valkey or ValkeyCluster (valkey-py), "
     "what Sentinel.master_for() of both returns, or aioredis.Redis (aioredis 2.0.1, on Python 3.10); "
-    "any other by aioredlock_c.Relay"
+    "any other by aioredlock_c.Relay; a mock under aioredlock_c.testing.server()"
 )
 CLIENT_CLASSES = frozenset({"Redis", "Valkey", "RedisCluster", "ValkeyCluster"})
 
