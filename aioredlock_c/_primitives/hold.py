@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import enum
 import sys
 import warnings
@@ -159,6 +160,21 @@ class KeyHold(_core.Hold[Client, Session]):
             "If the event loop or the process ends first, the key stays locked until it expires",
             self.key,
         )
+
+    def _on_lapsed_release(self) -> None:
+        """Release the key in the background: it may have been extended without this timed hold's knowledge."""
+        try:
+            self._send_release(self._open_session(None))
+        except Exception as error:  # it must not replace the caller's LockLostError
+            log.warning(
+                "lock %r could not be released, and is left to expire: %s", self.key, printable(error)
+            )
+
+    def _on_lapsed_abandon(self, loop: asyncio.AbstractEventLoop) -> None:
+        with contextlib.suppress(RuntimeError):  # without a loop, the key is left to expire
+            (asyncio.get_running_loop() if loop.is_closed() else loop).call_soon_threadsafe(
+                self._on_lapsed_release
+            )
 
     def _on_event(
         self,

@@ -17,6 +17,10 @@ void arl_leave_after_error(struct arl_engine *engine, struct arl_waitq *queue, a
 /* The wait queue forgets its token, which K keeps until it expires. */
 void arl_leave_alone(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
+/* A token that was left alone is released after all. 0, or ARL_ENOMEM. */
+int arl_leave_lapsed(struct arl_engine *engine, struct arl_waitq *queue, const struct arl_lapsed *lapsed,
+                     arl_ns now);
+
 /* K is to stay free for `opening` (ns): RELEASE now, LEAVE afterwards, and nothing is tried before its
  * answer. */
 void arl_leave_open(struct arl_token *token, arl_ns opening, arl_ns now);

@@ -80,3 +80,39 @@ int hold_check_loop(struct hold *hold)
     Py_XDECREF(key);
     return -1;
 }
+
+PyObject *hold_encode_key(const struct hold *hold, const struct session *s, struct arl_want *want)
+{
+    PyObject *key = hold->server_key;
+    bool utf8 = s->encode == NULL || s->encode == Py_None;
+    Py_ssize_t length = 0;
+    PyObject *encoded;
+
+    if (utf8 && PyUnicode_IS_ASCII(key)) {
+        want->key = PyUnicode_DATA(key);
+        want->key_length = (size_t)PyUnicode_GET_LENGTH(key);
+        return Py_NewRef(key);
+    }
+    encoded = utf8 ? PyUnicode_AsEncodedString(key, "utf-8", "surrogateescape")
+                   : PyObject_CallOneArg(s->encode, key);
+    if (encoded != NULL && PyBytes_AsStringAndSize(encoded, (char **)&want->key, &length) < 0)
+        Py_CLEAR(encoded);
+    want->key_length = (size_t)length;
+    return encoded;
+}
+
+int hold_release_lapsed(struct hold *hold, bool later)
+{
+    PyObject *loop = hold->lapsed_on, *result;
+
+    if (loop == NULL || hold->lapsed_forks != state_forks())
+        return 0;
+    hold->lapsed_on = NULL;
+    result = later ? PyObject_CallMethod((PyObject *)hold, "_on_lapsed_abandon", "O", loop)
+                   : PyObject_CallMethod((PyObject *)hold, "_on_lapsed_release", NULL);
+    Py_DECREF(loop);
+    if (result == NULL)
+        return -1;
+    Py_DECREF(result);
+    return 0;
+}

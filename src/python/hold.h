@@ -25,4 +25,11 @@ bool hold_shares_owner(const struct hold *hold, const struct hold *other);
 /* 0, or -1 with RuntimeError if it is held on another event loop than the running one. */
 int hold_check_loop(struct hold *hold);
 
+/* Points want->key at the key's bytes. Returns a new reference to their owner; NULL with an exception. */
+PyObject *hold_encode_key(const struct hold *hold, const struct session *s, struct arl_want *want);
+
+/* Starts the release of a key that a lapsed timed hold has left to the server: once, and not in a forked child. With
+ * `later` it starts in the loop's next iteration, and any thread may call. 0, or -1 with an exception. */
+int hold_release_lapsed(struct hold *hold, bool later);
+
 #endif

@@ -9,6 +9,9 @@
 
 #define AS_HOLD(self) ((struct hold *)(self))
 
+/* The TTL of a lapsed hold's key is unknown. Its release is retried for at least this long. */
+#define LAPSED_RETRY_TIME (300 * ARL_SECOND)
+
 /* ---- lifetime ---- */
 
 static PyObject *hold_construct(PyTypeObject *type, PyObject *args, PyObject *Py_UNUSED(kwargs))
@@ -59,6 +62,7 @@ static int hold_clear(PyObject *self)
 /* Ends the hold without waiting for the server. Any thread. */
 static void hold_end(struct hold *hold, hold_dropper drop)
 {
+    arl_ns now = clock_now();
     struct session *s;
 
     dispatch_notice_fork(hold->state);
@@ -66,7 +70,9 @@ static void hold_end(struct hold *hold, hold_dropper drop)
     if (hold->handle == NULL || hold->operation != NULL)
         return;
     events_cancel_extension(hold);
-    s = hold_drop(hold, drop, clock_now());
+    if (arl_remaining(hold->session->engine, hold->handle, now) == 0)
+        hold_mark_lapsed(hold);
+    s = hold_drop(hold, drop, now);
     dispatch_input_later(s);
     Py_DECREF(s);
 }
@@ -125,6 +131,8 @@ static PyObject *hold_abandon(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     GUARD;
     hold_end(AS_HOLD(self), arl_drop);
+    if (hold_release_lapsed(AS_HOLD(self), true) < 0)
+        return NULL;
     Py_RETURN_NONE;
 }
 
@@ -132,6 +140,36 @@ static PyObject *hold_detach(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     GUARD;
     hold_end(AS_HOLD(self), arl_abandon);
+    Py_CLEAR(AS_HOLD(self)->lapsed_on);
+    Py_RETURN_NONE;
+}
+
+static PyObject *hold_send_release(PyObject *self, PyObject *args)
+{
+    GUARD;
+    struct hold *hold = AS_HOLD(self);
+    struct arl_want want = hold->options->want;
+    struct session *s;
+    PyObject *key;
+
+    if (state_check(hold->state) < 0 ||
+        !PyArg_ParseTuple(args, "O!:_send_release", hold->state->session_type, &s))
+        return NULL;
+    key = hold_encode_key(hold, s, &want);
+    if (key == NULL)
+        return NULL;
+    const struct arl_lapsed lapsed = {.key = want.key,
+                                      .key_length = want.key_length,
+                                      .token = hold->token,
+                                      .label = hold->label == NULL ? "" : PyBytes_AS_STRING(hold->label),
+                                      .ttl = Py_MAX(want.ttl, LAPSED_RETRY_TIME)};
+    arl_ns now = clock_now();
+    int status = arl_release_lapsed(s->engine, &lapsed, now);
+
+    Py_DECREF(key);
+    if (status == ARL_ENOMEM)
+        return PyErr_NoMemory();
+    dispatch_input(s, now);
     Py_RETURN_NONE;
 }
 
@@ -246,6 +284,7 @@ static PyMethodDef hold_methods[] = {
     {"remaining", hold_remaining_seconds, METH_NOARGS, NULL},
     {"fail_acquire", hold_fail_acquire, METH_O, NULL},
     {"__class_getitem__", Py_GenericAlias, METH_O | METH_CLASS, NULL},
+    {"_send_release", hold_send_release, METH_VARARGS, NULL},
     {"_extend", hold_extend, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},
 };

@@ -201,6 +201,82 @@ static void the_queue_is_served_if_the_successor_is_cancelled(void **state)
     world_close(&world);
 }
 
+static void a_lapsed_hold_is_released_on_request(void **state)
+{
+    (void)state;
+    hold(LISTENER, 10);
+    serve(11000, 10000);
+    uint8_t token[ARL_TOKEN_SIZE];
+    memcpy(token, world.written[1], sizeof(token));
+    world.trace[world.length = 0] = 0;
+    const struct arl_lapsed lapsed = {"k", 1, token, "", want.ttl};
+    arl_disconnected(world.engine, world.now);
+    assert_int_equal(arl_release_lapsed(world.engine, &lapsed, world.now), 0);
+    world_run(&world, 1000);
+    arl_connected(world.engine, LISTENER, world.now);
+    world_answer(&world, 1);
+    world_expect(&world, "12000 LEAVE t1 10000 whole");
+    arl_close(world.engine, world.now);
+    assert_int_equal(arl_release_lapsed(world.engine, &lapsed, world.now), ARL_ECLOSED);
+    world_close(&world);
+}
+
+static void the_lease_decides_a_single_attempt_if_the_server_is_silent(void **state)
+{
+    (void)state;
+    hold(POLLING, 60);
+    want.limit = ARL_ONCE;
+    world_acquire(&world, &want, "B");
+    world_run(&world, 100);
+    world_acquire(&world, &want, "C");
+    world_run(&world, 900);
+    world_expect(&world, "0 CHECK t1 1 whole; 802 B gave up; 902 C gave up");
+    world_close(&world);
+}
+
+static void a_single_attempt_gets_a_freed_key_over_a_slow_link(void **state)
+{
+    (void)state;
+    hold(POLLING, 60);
+    want.limit = ARL_ONCE;
+    struct arl_handle *b = world_acquire(&world, &want, "B");
+    world_run(&world, 700);
+    world_answer(&world, -1);
+    world_run(&world, 700);
+    world_answer(&world, -1);
+    world_answer(&world, 1);
+    assert_int_equal(arl_state(b), ARL_GRANTED);
+    world_close(&world);
+}
+
+static void a_lock_becomes_timed_through_the_queue(void **state)
+{
+    (void)state;
+    want = world_want();
+    want.yield_to_pollers = false;
+    world_open(&world, LISTENER);
+    struct arl_handle *a = world_hold(&world, &want, "A");
+    want.renewed = false;
+    world_acquire(&world, &want, "B");
+    arl_release(world.engine, a, world.now);
+    world_expect(&world, "0 LEAVE t1 10000 whole");
+    world_close(&world);
+}
+
+static void an_abandoned_renewed_lease_is_not_handed_off(void **state)
+{
+    (void)state;
+    want = world_want();
+    want.yield_to_pollers = false;
+    world_open(&world, LISTENER);
+    struct arl_handle *a = world_hold(&world, &want, "A");
+    world_acquire(&world, &want, "B");
+    arl_abandon(world.engine, a, world.now);
+    world.handles[0] = NULL; /* A is freed */
+    world_expect(&world, "0 LEAVE t1 10000 whole");
+    world_close(&world);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -217,6 +293,11 @@ int main(void)
         cmocka_unit_test(a_last_attempt_has_a_time_limit),
         cmocka_unit_test(a_hand_off_goes_through_the_server),
         cmocka_unit_test(the_queue_is_served_if_the_successor_is_cancelled),
+        cmocka_unit_test(a_lapsed_hold_is_released_on_request),
+        cmocka_unit_test(the_lease_decides_a_single_attempt_if_the_server_is_silent),
+        cmocka_unit_test(a_single_attempt_gets_a_freed_key_over_a_slow_link),
+        cmocka_unit_test(a_lock_becomes_timed_through_the_queue),
+        cmocka_unit_test(an_abandoned_renewed_lease_is_not_handed_off),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

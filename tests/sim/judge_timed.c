@@ -78,7 +78,7 @@ static void judge_limit(struct sim *sim, const struct task *task)
 static void judge_giving_up(struct sim *sim, const struct task *task)
 {
     arl_ns since = task->want.limit == ARL_ONCE ? task->asked_at - 1 : sim->now - LAST_ATTEMPT_WITHIN;
-    if (task->want.limit != ARL_TRIES && was_available(sim, task, since))
+    if (sim->plan.timed == 100 && task->want.limit != ARL_TRIES && was_available(sim, task, since))
         sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: gives up, but k%d is free", task->process->index, task->index,
                   task->key);
 }
@@ -119,6 +119,11 @@ static void ring_deleted(struct sim *sim, struct alarm *alarm)
 
 void judge_deleted(struct sim *sim, int key)
 {
+    /* Among renewed locks, only those who wait in the queue that has granted a timed one are told of it. */
+    const struct server_key *held = &sim->server.keys[key];
+    if (sim->plan.timed < 100 &&
+        !(held->token != LEDGER_NOBODY && held->timed && held->by_queue && held->count > 0))
+        return;
     sim->records[key].deleted.ring = ring_deleted;
     agenda_set(&sim->agenda, &sim->records[key].deleted, sim->now + DEL_SEEN_IN);
 }

@@ -23,8 +23,10 @@ struct task {
     int key;
     enum stage stage;
     struct arl_handle *handle;
-    bool extending;     /* an extension was asked for and not answered */
-    bool topped_up;     /* its lease needs no top-up after the grant */
+    bool extending;             /* an extension was asked for and not answered */
+    uint8_t id[ARL_TOKEN_SIZE]; /* of its last grant */
+    bool lost;                  /* that hold has ended with a loss */
+    bool topped_up;             /* its lease needs no top-up after the grant */
     arl_ns added_until; /* ns, true: K's expiry after the unanswered arl_extend_by calls; 0: there are none */
     struct alarm next;  /* the task runs */
     struct alarm cancel; /* somebody cancels it */

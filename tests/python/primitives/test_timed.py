@@ -6,9 +6,10 @@ import pytest
 import redis.exceptions
 from support.clients import client_of
 from support.exclusion import assert_exclusive
+from support.forms import done
 from support.waiting import aeventually, eventually
 
-from aioredlock_c import Lock, Relay, _core, stats, testing
+from aioredlock_c import Lock, LockLostError, Relay, _core, aclose, stats, testing
 
 HOUR = 3600
 
@@ -160,3 +161,81 @@ def test_the_test_double_reports_ttls_and_accepts_binary_names(run):
             assert memory.holds("\udcff\0") and memory.holds(b"\xff\0")
 
     run(main)
+
+
+def outlive_lease(admin, lock, key):
+    """Let the lease lapse while the key lives on. The server delays every check until then."""
+    admin.pipeline().expire(key, HOUR).execute_command("CLIENT PAUSE", 30_000, "WRITE").execute()
+    try:
+        eventually(lambda: not lock.is_locked())
+    finally:
+        admin.execute_command("CLIENT UNPAUSE")
+
+
+@pytest.mark.wall_clock
+@pytest.mark.parametrize("ending", ["release", "exit", "abandon"])
+def test_a_lapsed_hold_frees_its_key_on_request(form, key, ending):
+    async def main(client):
+        lock = form.Lock(client, key, timeout=0.5)
+        with pytest.raises(redis.exceptions.LockError):
+            async with form.block(lock):
+                outlive_lease(form.admin, lock, key)
+                if ending == "release":
+                    with pytest.raises(LockLostError):
+                        await done(lock.release())
+                elif ending == "abandon":
+                    lock._arl_hold.abandon()
+                if ending != "exit":
+                    await aeventually(lambda: not form.admin.exists(key))
+                    await done(lock.release())
+        await aeventually(lambda: not form.admin.exists(key))
+
+    form.run(main)
+
+
+@pytest.mark.wall_clock
+@pytest.mark.parametrize("detached", [False, True])
+def test_a_lapsed_hold_is_released_by_a_later_session(run, server, key, monkeypatch, detached):
+    async def main(client):
+        lock = await hold(client, key, timeout=0.5)
+        outlive_lease(server.admin(), lock, key)
+        await aclose(client)
+        monkeypatch.setattr("aioredlock_c._session.session.owner_label", lambda: b"another:1")
+        if detached:
+            lock._arl_hold.detach()
+        with pytest.raises(redis.exceptions.LockError):
+            await lock.release()
+
+    run(main, server)
+    assert server.admin().delete(key) == detached
+
+
+@pytest.mark.wall_clock
+def test_a_waiter_learns_that_the_lock_has_become_timed(run, server, key):
+    async def main(client):
+        async with client_of(server) as second, client_of(server) as third:
+            renewed = await hold(client, key, timeout=None)
+            timed = asyncio.create_task(hold(second, key))
+            await aeventually(lambda: stats(second)["queued_now"])
+            waiting = asyncio.create_task(hold(third, key))
+            await aeventually(lambda: stats(third)["queued_now"])
+            await renewed.release()
+            await timed
+            await client.delete(key)
+            await (await asyncio.wait_for(waiting, 2.5)).release()
+
+    run(main, server)
+
+
+@pytest.mark.wall_clock
+def test_a_single_attempt_behind_a_local_holder_does_not_wait_out_a_stall(form, key):
+    async def main(client):
+        other = form.Lock(client, key, timeout=HOUR)
+        async with form.block(form.Lock(client, key, timeout=HOUR)):
+            form.admin.execute_command("CLIENT PAUSE", 30_000, "WRITE")
+            try:
+                assert not await asyncio.wait_for(form.elsewhere(lambda: other.acquire(blocking=False)), 3)
+            finally:
+                form.admin.execute_command("CLIENT UNPAUSE")
+
+    form.run(main)
