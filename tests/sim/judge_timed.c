@@ -3,6 +3,7 @@
 
 #define LOSS_REPORTED_IN (4 * ARL_SECOND)
 #define DEL_SEEN_IN (500 * ARL_MS)
+#define HEARTBEAT_WITHIN (5100 * ARL_MS)
 #define LAST_ATTEMPT_WITHIN (40 * ARL_MS)
 #define EXTENSION_SEEN_IN (120 * ARL_MS) /* before the limit */
 
@@ -123,6 +124,9 @@ void judge_deleted(struct sim *sim, int key)
     const struct server_key *held = &sim->server.keys[key];
     if (sim->plan.timed < 100 &&
         !(held->token != LEDGER_NOBODY && held->timed && held->by_queue && held->count > 0))
+        return;
+    /* If the network has dropped that push, they learn of it with their next heartbeat. */
+    if (sim->plan.timed < 100 && sim->records[key].disturbed > sim->now - HEARTBEAT_WITHIN)
         return;
     sim->records[key].deleted.ring = ring_deleted;
     agenda_set(&sim->agenda, &sim->records[key].deleted, sim->now + DEL_SEEN_IN);
