@@ -74,6 +74,7 @@ async def test_waits_exactly_when_redis_py_does(form, key):
     admin.delete(key)
 
 
+@pytest.mark.exact
 @pytest.mark.wall_clock
 @pytest.mark.parametrize(("timeout", "blocking_timeout"), [(LONG, 0), (None, 1e-9), (LONG, 0.001)])
 @in_form
