@@ -15,6 +15,7 @@ import weakref
 from asyncio import sleep  # the application's tests may replace asyncio.sleep
 
 from .._compat import event_loop as compat
+from .._compat.cpython import raised_by_signal_handler
 from .._core import _monotonic
 from .._log import log
 from .clients import Client
@@ -70,8 +71,11 @@ def resolve_key_sync(client: Client, name: str | bytes, timeout: float) -> str:
         return _decoded(effective_client(client), name)
     backoff = _Backoff(client, timeout)
     dry_run = DryRun(client, name)
-    with contextlib.suppress(Exception):  # the real command raises it again
+    try:
         dry_run.start()
+    except Exception as error:
+        if raised_by_signal_handler(error):  # the real command raises any other error again
+            raise
     if (key := dry_run.key()) is not None:
         return _checked(client, name, key)
     while True:

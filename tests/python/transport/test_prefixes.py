@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import functools
 import math
+import signal
 import types
 from unittest import mock
 
@@ -168,6 +169,22 @@ def test_a_patch_beneath_a_subclass_is_not_missed(any_server, monkeypatch):
 
         monkeypatch.setattr(redis.Redis, "execute_command", patched)
         assert resolve_key_sync(client, "job", 0) == "all:shop:job"
+
+
+def test_a_signal_handlers_exception_leaves_the_dry_run(any_server):
+    pending = [signal.SIGUSR1]
+
+    def prefix():
+        if pending:
+            signal.raise_signal(pending.pop())
+        return "shop:"
+
+    previous = signal.signal(signal.SIGUSR1, lambda *_: 1 / 0)
+    try:
+        with connect(prefixing(redis.Redis, prefix), any_server) as client, pytest.raises(ZeroDivisionError):
+            resolve_key_sync(client, "job", 0)
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
 
 
 def test_one_warning_and_only_for_a_changed_key(any_server, caplog):
