@@ -283,14 +283,14 @@ def test_the_client_goes_on_another_thread(loop_kind: str, any_server: Server, k
         box = [make_client(any_server)]
         async with Redisson(box[0], key=key):
             pass
-        before = any_server.admin().info("clients")["connected_clients"]
+        assert any_server.new_connections()
 
         def drop() -> None:
             box.clear()
             gc.collect()
 
         elsewhere(drop)
-        await aeventually(lambda: any_server.admin().info("clients")["connected_clients"] < before, 3)
+        await aeventually(lambda: not any_server.new_connections(), 3)
 
     run_on_loop(loop_kind, main)
 

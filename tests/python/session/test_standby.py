@@ -209,8 +209,8 @@ def test_a_hundred_locks_are_kept_and_the_extra_connections_close(
         time.sleep(4)
         assert all(lock.is_locked() for lock in locks)
         assert connections(any_server) == before + 2 * len(clients)
-        info = any_server.admin().info  # without a collection each time, which blocks the loop anew
-        await aeventually(lambda: info("clients")["connected_clients"] == before + len(clients))
+        # Without a collection each time, which would block the loop again.
+        await aeventually(lambda: len(any_server.new_connections()) == before + len(clients))
         assert all(lock.is_locked() for lock in locks)
         await asyncio.gather(*(lock.release() for lock in locks))
         await asyncio.gather(*map(close_client, clients))

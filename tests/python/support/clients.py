@@ -41,10 +41,9 @@ async def client_of(server: Server, **options: Any) -> AsyncIterator[redis.async
 
 
 def connections(server: Server) -> int:
-    """How many connections the server has, without those that only await the garbage collector."""
+    """How many connections this test has open, without those that only await the garbage collector."""
     gc.collect()
-    server.admin().ping()  # Redis 6 counts those that it finds closed at the same moment
-    return int(server.admin().info("clients")["connected_clients"])
+    return len(server.new_connections())
 
 
 def value_of(server: Server, key: object) -> str | None:

@@ -157,13 +157,6 @@ def joe(any_server: Server) -> Iterator[None]:
     admin.acl_deluser("joe")
 
 
-def others(server: Server) -> list[dict[str, str]]:
-    """The server's connections but for the tests' own."""
-    admin = server.admin()
-    mine = str(admin.client_id())
-    return [line for line in admin.client_list() if line["id"] != mine]
-
-
 @pytest.mark.parametrize(("library", "row"), MATRIX)
 def test_a_lock_through_each_client(
     run: Run, any_server: Server, key: str, joe: None, library: str, row: str
@@ -171,11 +164,10 @@ def test_a_lock_through_each_client(
     make, shown = ROWS[row]
 
     async def main() -> None:
-        eventually(lambda: not others(any_server))
         client = make(library, any_server)
         async with Redisson(client, key=key) as lock:
             assert lock.is_locked()
-            (ours,) = others(any_server)
+            (ours,) = any_server.new_connections()
             assert shown.items() <= ours.items()
             admin = redis.Redis(host=any_server.host, port=any_server.port, db=int(ours["db"]))
             assert admin.get(on_server(key)) == lock.uuid().encode()
@@ -183,11 +175,11 @@ def test_a_lock_through_each_client(
             assert 80_000 < admin.pttl(on_server(key)) <= 100_000
         assert admin.get(on_server(key)) is None
         admin.connection_pool.disconnect()  # the oldest redis-py does not at close()
-        assert len(others(any_server)) == 1  # the client's own pool has opened nothing
+        assert len(any_server.new_connections()) == 1  # the client's own pool has opened nothing
         await close_client(client)
 
     run(main)
-    eventually(lambda: not others(any_server), what="a connection is left")
+    eventually(lambda: not any_server.new_connections(), what="a connection is left")
 
 
 @each_library
@@ -369,7 +361,7 @@ def test_clients_of_one_pool_share_a_connection(run: Run, any_server: Server, ke
         make = client_class(library)
         first, second = make(connection_pool=pool), make(connection_pool=pool)
         async with Redisson(first, key=key), Redisson(second, key=f"{key}-2"):
-            assert len(others(any_server)) == 1
+            assert len(any_server.new_connections()) == 1
         await close_client(first)
         await close_client(second)
 
@@ -381,15 +373,14 @@ def test_the_connection_closes_when_its_client_is_gone(
     run: Run, any_server: Server, key: str, library: str
 ) -> None:
     async def main() -> None:
-        eventually(lambda: not others(any_server))
         client = tcp(library, any_server)
         async with Redisson(client, key=key):
-            assert len(others(any_server)) == 1
+            assert len(any_server.new_connections()) == 1
         await close_client(client)
         del client
         await iterations(2)  # what the loop still holds of the release
         gc.collect()
-        await aeventually(lambda: not others(any_server), what="our connection outlives its client")
+        await aeventually(lambda: not any_server.new_connections(), what="our connection outlives its client")
 
     run(main)
 
@@ -418,7 +409,6 @@ def test_aclose_releases_and_closes_and_the_client_goes_on(
     run: Run, any_server: Server, key: str, library: str
 ) -> None:
     async def main() -> None:
-        eventually(lambda: not others(any_server))
         client = tcp(library, any_server)
         await aioredlock_c.aclose(client)  # nothing was used yet
         lock, waiter = Redisson(client, key=key), Redisson(client, key=key, retry_count=None)
@@ -426,7 +416,7 @@ def test_aclose_releases_and_closes_and_the_client_goes_on(
         waiting = asyncio.create_task(waiter.acquire())
         await asyncio.sleep(0)
         await aioredlock_c.aclose(client)
-        assert not others(any_server)
+        assert not any_server.new_connections()
         assert value_of(any_server, key) is None
         assert not lock.is_locked()
         with pytest.raises(errors_of(library).ConnectionError, match=key):
@@ -472,10 +462,10 @@ def test_an_idle_connection_closes_and_a_held_one_does_not(run: Run, any_server:
         assert connection._idle_ns == 30_000_000_000
         connection._idle_ns = 200_000_000
         await asyncio.sleep(0.5)  # nothing is written meanwhile: a renewal comes after a second
-        assert len(others(any_server)) == 1
+        assert len(any_server.new_connections()) == 1
         await lock.release()
         begin = time.monotonic()
-        await aeventually(lambda: not others(any_server), 2.0, "idle and open")
+        await aeventually(lambda: not any_server.new_connections(), 2.0, "idle and open")
         assert time.monotonic() - begin > 0.1
         async with Redisson(client, key=key) as again:
             assert again.is_locked()

@@ -178,10 +178,12 @@ def test_the_connections_close_when_the_client_is_gone(
     def connections() -> int:
         """Without those between the servers themselves, which come and go."""
         servers = watched.master(), *watched.sentinels
-        clients = [client for server in servers for client in server.admin().client_list()]
+        clients = [client for server in servers for client in server.new_connections()]
         return sum("S" not in c["flags"] and not c["name"].startswith("sentinel-") for c in clients)
 
     async def main() -> None:
+        for server in watched.master(), *watched.sentinels:
+            server.ignore_open_connections()
         before = connections()
         client = client_of(watched)
         async with Lock(client, "gone"):
