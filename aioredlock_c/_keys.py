@@ -9,6 +9,9 @@ import re
 
 PERMIT_INFIX = ":permit-"  # between a semaphore's name and the number of a permit
 REDISSON_PREFIX = "redisson:"  # as in aioredlock-py
+# The roles of a ReadWriteLock's keys, for `related_key`.
+TURN = "turn"  # the lock that orders its waiters
+READERS = "readers"  # the set of reader IDs; the lock of one reader is "<that key>:<ID>"
 
 _HASH_TAG = re.compile(r"[^{]*\{[^}]+\}")
 
@@ -32,3 +35,13 @@ def queue_key(name: str, cluster: bool) -> str:
 def fence_key(name: str, cluster: bool) -> str:
     """Return the key that stores a lock's latest fencing token."""
     return queue_key(name, cluster).removesuffix("queue") + "fence"
+
+
+def related_key(name: str, role: str, cluster: bool) -> str | None:
+    """Return a key for other data of a lock, or None if no such key can be in the name's cluster slot.
+
+    The dot keeps the keys of "job" and "{job}" apart.
+    """
+    if not cluster or _HASH_TAG.match(name):
+        return f"{name}:arl-{role}"
+    return None if "}" in name else f"{{{name}}}:arl.{role}"

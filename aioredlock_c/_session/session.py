@@ -98,6 +98,10 @@ class Session(Core, asyncio.BufferedProtocol):
         """Keep a task alive, and cancel it when the session closes."""
         self._shutdown.adopt(task)
 
+    def add_cleanup(self, task: asyncio.Task[None]) -> None:
+        """Give a task a moment to finish at `aclose()` and at the end of the loop."""
+        self._shutdown.add_cleanup(task)
+
     # ---- called from any thread ----
 
     def _on_pool_collected(self, reference: object) -> None:

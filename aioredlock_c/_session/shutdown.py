@@ -41,6 +41,7 @@ class Shutdown:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._tasks: set[asyncio.Task[object]] = set()
+        self._cleanups: set[asyncio.Task[None]] = set()
         self._closing: set[_ClosingProtocol] = set()
         self._hook = on_loop_shutdown(self._on_loop_shutdown)
         self.is_late = self._hook.too_late
@@ -59,6 +60,11 @@ class Shutdown:
         """Cancel a task when the session closes."""
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
+
+    def add_cleanup(self, task: asyncio.Task[None]) -> None:
+        """Make `run` wait for a task as it waits for releases, and then cancel it."""
+        self._cleanups.add(task)
+        task.add_done_callback(self._cleanups.discard)
 
     def close_connection(self, link: Link, graceful: bool) -> None:
         """Detach a connection from the session and close it. Unless `graceful`, discard unsent data."""
@@ -87,9 +93,12 @@ class Shutdown:
         try:
             await _wait_until(session._is_idle, started_at + grace)
             session._retire()
-            await _wait_until(session._is_idle, started_at + DRAIN_TIMEOUT)
+            await _wait_until(lambda: session._is_idle() and not self._cleanups, started_at + DRAIN_TIMEOUT)
         finally:
             session._close()
+            for task in self._cleanups:
+                self.adopt(task)
+                task.cancel()
         await _wait_until(self._is_finished, clock.monotonic() + CLOSE_TIMEOUT)
 
     async def _on_loop_shutdown(self) -> None:

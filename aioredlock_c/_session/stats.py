@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import warnings
 import weakref
 from collections import Counter
+from typing import Literal
 
 from .._compat.event_loop import running_loop
 from .._core import Session, _fork_generation, _sessions
-from .._transport.detect import is_blocking, pools_of
+from .._transport.detect import effective_client, is_blocking, pools_of
+from .._transport.redis_py import pool_or_client
 
 _GAUGES = ("waiting_now", "queued_now", "held_now")
 _NAMES = (
@@ -17,11 +20,13 @@ _NAMES = (
     *("standby_renewals", "lost", "reconnects", "bytes_in", "bytes_out"),
 )
 
-# The counters of closed sessions, by pool and then by loop. The total over all loops has the pool as its second key.
+# The counters of closed sessions and of tallies, by pool and then by loop. The total over all loops has the pool as
+# its second key.
 _closed: weakref.WeakKeyDictionary[object, weakref.WeakKeyDictionary[object, Counter[str]]] = (
     weakref.WeakKeyDictionary()
 )
 _remembered: weakref.WeakSet[Session] = weakref.WeakSet()
+_tallies: set[weakref.ref[Tally]] = set()  # those that wait or hold
 _mutexes: dict[int, threading.RLock] = {}  # by fork generation: a child may inherit a locked mutex
 
 
@@ -43,6 +48,46 @@ class _Stats(dict[str, int]):
 
 def _closed_counts(pool: object, scope: object) -> Counter[str]:
     return _closed.setdefault(pool, weakref.WeakKeyDictionary()).setdefault(scope, Counter())
+
+
+def _session_counts(session: Session) -> dict[str, int]:
+    counts = session._counts()
+    counts["waiting_now"] -= counts.pop("internal_waiting")
+    counts["held_now"] -= counts.pop("internal_held")
+    return counts
+
+
+class Tally:
+    """Counts an acquisition of several keys as one. Create it on the event loop when the wait begins.
+
+    The engine does not count the holds that are marked `internal_wait` or `internal_hold`.
+    """
+
+    __slots__ = ("__weakref__", "gauge", "generation", "loop", "pool")
+
+    def __init__(self, client: object) -> None:
+        self.pool = pool_or_client(effective_client(client))
+        self.loop, self.generation = asyncio.get_running_loop(), _fork_generation()
+        self.gauge: str | None = "waiting_now"
+        _tallies.add(weakref.ref(self, _tallies.discard))
+
+    def acquired(self) -> None:
+        """End the wait and begin the hold."""
+        self.count("acquired")
+        self.gauge = "held_now"
+
+    def end(self, counter: Literal["given_up", "released"] | None = None) -> None:
+        """End the wait or the hold, unless it has ended already."""
+        if self.gauge is not None and counter is not None:
+            self.count(counter)
+        self.gauge = None
+        _tallies.discard(weakref.ref(self))
+
+    def count(self, counter: str) -> None:
+        """Add one to a counter."""
+        with _mutex():
+            for scope in (self.loop, self.pool):
+                _closed_counts(self.pool, scope)[counter] += 1
 
 
 def stats(redis: object) -> dict[str, int]:
@@ -68,7 +113,10 @@ def stats(redis: object) -> dict[str, int]:
 
     - waiting_now: pending acquisitions.
     - queued_now: keys for which this process is in the server-side queue.
-    - held_now: leases held.
+    - held_now: current holds.
+
+    In `acquired`, `released`, `given_up`, `lost`, `waiting_now` and `held_now`, one call of `acquire()` or one `with`
+    block counts once, however many keys it needs. The other figures count keys and commands.
 
     Args:
         redis: The client that was given to the locks.
@@ -78,12 +126,17 @@ def stats(redis: object) -> dict[str, int]:
     """
     loop = None if is_blocking(redis) else running_loop()
     total = Counter(dict.fromkeys(_NAMES, 0))
-    for pool in pools_of(redis, is_blocking(redis)):
+    own_pool = pool_or_client(effective_client(redis))  # on a cluster, the sessions belong to its nodes
+    for pool in {*pools_of(redis, is_blocking(redis)), own_pool}:
         with _mutex():
             total.update(_closed_counts(pool, loop or pool))
             for session in _sessions():
                 if session.pool() is pool and loop in (None, session.loop) and session not in _remembered:
-                    total.update(session._counts())
+                    total.update(_session_counts(session))
+    for tally in filter(None, (reference() for reference in _tallies.copy())):
+        counted_here = tally.pool is own_pool and loop in (None, tally.loop)
+        if counted_here and tally.generation == _fork_generation() and (gauge := tally.gauge):
+            total[gauge] += 1
     return _Stats(total, renewed_elsewhere=total["standby_renewals"])
 
 
@@ -91,7 +144,7 @@ def remember(session: Session) -> None:
     """Keep the counters of a session that is closing."""
     pool = session.pool()
     if pool is not None:
-        counts = {name: count for name, count in session._counts().items() if name not in _GAUGES}
+        counts = {name: count for name, count in _session_counts(session).items() if name not in _GAUGES}
         with _mutex():
             _remembered.add(session)
             for scope in (session.loop, pool):

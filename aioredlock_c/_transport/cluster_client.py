@@ -156,7 +156,7 @@ def _connect_hook(client: ClusterClient) -> Callable[[Connection], object]:
 def routable(command: Iterable[str | bytes]) -> list[str | bytes | int]:
     """Give EVAL its number of keys as an int, which early redis-py 5 releases need to find the slot."""
     parts: list[str | bytes | int] = list(command)
-    if parts[0] == "EVAL":
+    if parts[0] in ("EVAL", "EVALSHA"):
         parts[2] = int(parts[2])
     return parts
 

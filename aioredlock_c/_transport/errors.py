@@ -79,6 +79,12 @@ def is_permanent(error: Exception, has_worked: bool) -> bool:
     )
 
 
+def is_transient(error: Exception) -> bool:
+    """Tell whether a command that the application's client has sent is worth repeating."""
+    routing = {"ClusterError", "RedisClusterException", "ValkeyClusterException"} & names_of(error)
+    return not is_permanent(error, has_worked=bool(routing) or is_outage(error))
+
+
 def forbids_scripts(error: object) -> bool:
     """Tell whether the server refuses the scripts that renew a lock. Redis 6 quotes commands with backticks."""
     return re.search(r"['`]eval['`]|scripting engine|non deterministic", str(error).lower()) is not None

@@ -47,7 +47,7 @@ async def resolve_key(client: Client, name: str | bytes, timeout: float) -> str:
         Exception: the client's error, if it is permanent or the timeout has passed.
     """
     if not may_rewrite_keys(effective_client(client)):
-        return _decoded(effective_client(client), name)
+        return decoded(client, name)
     backoff = _Backoff(client, timeout)
     dry_run = DryRun(client, name)
     with contextlib.suppress(Exception):  # the real command raises it again
@@ -68,7 +68,7 @@ async def resolve_key(client: Client, name: str | bytes, timeout: float) -> str:
 def resolve_key_sync(client: Client, name: str | bytes, timeout: float) -> str:
     """Like `resolve_key`, on the calling thread. Only the client's own timeouts end an attempt."""
     if not may_rewrite_keys(effective_client(client)):
-        return _decoded(effective_client(client), name)
+        return decoded(client, name)
     backoff = _Backoff(client, timeout)
     dry_run = DryRun(client, name)
     try:
@@ -117,8 +117,13 @@ class _Backoff:
         )
 
 
-def _decoded(client: Client, name: str | bytes) -> str:
-    return name if isinstance(name, str) else name.decode(encoding_of(client), "surrogateescape")
+def decoded(client: Client, name: str | bytes) -> str:
+    """Return a name as text: see `_keys`."""
+    return (
+        name
+        if isinstance(name, str)
+        else name.decode(encoding_of(effective_client(client)), "surrogateescape")
+    )
 
 
 def _resolved(client: Client, name: str | bytes, reply: bytes) -> str:
@@ -128,8 +133,8 @@ def _resolved(client: Client, name: str | bytes, reply: bytes) -> str:
 
 
 def _checked(client: Client, name: str | bytes, written: str | bytes) -> str:
-    key = _decoded(client, written)
-    if key != _decoded(client, name):
+    key = decoded(client, written)
+    if key != decoded(client, name):
         record_rewrite(client)
         _warn_of_earlier_releases()
     return key

@@ -23,6 +23,7 @@ from .cluster_client import routable
 from .detect import effective_client, encoding_of, is_blocking, is_cluster, may_rewrite_keys
 from .errors import failed_to_connect, is_outage, names_of
 from .limiter import task_limiter, thread_limiter
+from .overrides import verbatim_executor
 from .redact import hidden
 from .relay import Relay
 from .resp import Address
@@ -98,6 +99,14 @@ class Query(Generic[T_co]):
     parse: Callable[[object], T_co]
 
 
+class Script:
+    """A Lua script for `run_script`. It must tolerate being executed twice, or long after its caller has given up."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self.sha = hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
+
+
 def key_exists(name: Argument) -> Query[bool]:
     """Query whether the lock's key exists."""
     return Query(name, ("PTTL", name), ("PTTL",), lambda reply: reply != PTTL_NO_KEY)
@@ -152,6 +161,25 @@ async def send(client: Client, query: Query[T], limit: float = QUERY_TIMEOUT) ->
         if isinstance(request.client, Relay):
             raise
     return await limiter.run(_ScriptRequest(request.client, query).send)
+
+
+async def run_script(
+    client: Client,
+    script: Script,
+    keys: Sequence[str],
+    arguments: Sequence[str],
+    limit: float = QUERY_TIMEOUT,
+) -> list[str]:
+    """Like `send`, for a script that returns a flat array of integers and ASCII strings.
+
+    `keys` are keys on the server: the client does not get to rewrite them. The first one selects the node.
+
+    Returns:
+        The elements of the reply as text.
+    """
+    client = effective_client(client)
+    request = _VerbatimRequest(client, script, keys, arguments)
+    return await task_limiter(client, request.node).run(functools.partial(request.send, limit))
 
 
 def send_sync(client: Client, query: Query[T]) -> T:
@@ -271,6 +299,30 @@ class _ScriptRequest(_Request[T]):
         return [functools.partial(run, 0, "LOAD"), with_key]  # an ACL may forbid the key; a proxy may need it
 
 
+class _VerbatimRequest(_Request[list[str]]):
+    """A script whose keys are already resolved. EVAL loads it if EVALSHA fails."""
+
+    def __init__(self, client: Client, script: Script, keys: Sequence[str], arguments: Sequence[str]) -> None:
+        node = address_of(client, keys[0]) if is_cluster(client) else None
+        super().__init__(client, Query(keys[0], (), (), _texts), (str(len(keys)), *keys, *arguments), node)
+        self._script = script
+
+    def _evaluate(self, *script: str) -> object:
+        command = (*script, *self._arguments)
+        return verbatim_executor(self.client)(*(command if self.node is None else routable(command)))
+
+    def _execute_sync(self) -> object:
+        with _suppress_error("NoScriptError"):
+            return self._evaluate("EVALSHA", self._script.sha)
+        return self._evaluate("EVAL", self._script.text)
+
+    async def _execute(self) -> object:
+        if not isinstance(self.client, Relay):  # whose exception for NOSCRIPT is unknown
+            with _suppress_error("NoScriptError"):
+                return await awaitable_reply(self._evaluate("EVALSHA", self._script.sha))
+        return await awaitable_reply(self._evaluate("EVAL", self._script.text))
+
+
 def _encode_binary(client: Client, value: Argument) -> Argument:
     """Encode a binary name, which the client would reject. Text stays text, for clients that prepend a prefix."""
     if isinstance(value, str):
@@ -296,6 +348,15 @@ def _string(reply: object) -> bytes:
     if not isinstance(reply, (bytes, bytearray, memoryview)):
         raise TypeError(f"The client returned {type(reply).__name__} where the server sends a string")
     return bytes(reply)
+
+
+def _texts(reply: object) -> list[str]:
+    if not isinstance(reply, (list, tuple)):
+        raise TypeError(f"The client returned {type(reply).__name__} where the server sends an array")
+    return [
+        str(each) if isinstance(each, (str, int)) else _string(each).decode(errors="surrogateescape")
+        for each in reply
+    ]
 
 
 def _token(reply: object) -> int | None:

@@ -3,9 +3,9 @@
 #include "python/dispatch.h"
 #include "python/session.h"
 
-struct hold *hold_new(struct module_state *state, PyObject *redis, PyObject *name, PyObject *options)
+struct hold *hold_new(struct module_state *state, PyTypeObject *type, PyObject *redis, PyObject *name,
+                      PyObject *options)
 {
-    PyTypeObject *type = (PyTypeObject *)state->hold_class;
     struct hold *hold = state_check(state) < 0 ? NULL : (struct hold *)type->tp_alloc(type, 0);
 
     if (hold == NULL)

@@ -5,7 +5,8 @@
 #include "python/objects.h"
 
 /* A hold of the Python class KeyHold that is not acquired yet. New reference; NULL with an exception. */
-struct hold *hold_new(struct module_state *state, PyObject *redis, PyObject *name, PyObject *options);
+struct hold *hold_new(struct module_state *state, PyTypeObject *type, PyObject *redis, PyObject *name,
+                      PyObject *options);
 
 /* For how long (ns) the lease is certain; 0 if it is not held. No I/O; any thread. */
 arl_ns hold_remaining(struct hold *hold);

@@ -24,7 +24,7 @@ static PyObject *hold_construct(PyTypeObject *type, PyObject *args, PyObject *Py
         !PyArg_ParseTuple(args, "OUUO!O:Hold", &redis, &name, &server_key, state->options_type, &options,
                           &owner))
         return NULL;
-    hold = hold_new(state, redis, name, options);
+    hold = hold_new(state, type, redis, name, options);
     if (hold == NULL)
         return NULL;
     Py_SETREF(hold->server_key, Py_NewRef(server_key));
@@ -141,6 +141,13 @@ static PyObject *hold_detach(PyObject *self, PyObject *Py_UNUSED(unused))
     GUARD;
     hold_end(AS_HOLD(self), arl_abandon);
     Py_CLEAR(AS_HOLD(self)->lapsed_on);
+    Py_RETURN_NONE;
+}
+
+static PyObject *hold_disown(PyObject *self, PyObject *Py_UNUSED(unused))
+{
+    GUARD;
+    Py_CLEAR(AS_HOLD(self)->owner);
     Py_RETURN_NONE;
 }
 
@@ -281,6 +288,7 @@ static PyMethodDef hold_methods[] = {
     {"release", hold_release, METH_NOARGS, NULL},
     {"abandon", hold_abandon, METH_NOARGS, NULL},
     {"detach", hold_detach, METH_NOARGS, NULL},
+    {"disown", hold_disown, METH_NOARGS, NULL},
     {"remaining", hold_remaining_seconds, METH_NOARGS, NULL},
     {"fail_acquire", hold_fail_acquire, METH_O, NULL},
     {"__class_getitem__", Py_GenericAlias, METH_O | METH_CLASS, NULL},
@@ -300,7 +308,9 @@ static PyMemberDef hold_members[] = {
     {"open", T_BOOL, FIELD(open), 0, NULL},
     {"in_block", T_BOOL, FIELD(in_block), 0, NULL},
     {"reported", T_BOOL, FIELD(reported), 0, NULL},
-    {"_reason", T_UBYTE, FIELD(reason), READONLY, NULL},
+    {"internal_wait", T_BOOL, FIELD(internal_wait), 0, NULL},
+    {"internal_hold", T_BOOL, FIELD(internal_hold), 0, NULL},
+    {"_reason", T_UBYTE, FIELD(reason), 0, NULL},
     {"_error", T_OBJECT, FIELD(error), READONLY, NULL},
     {NULL, 0, 0, 0, NULL},
 };
