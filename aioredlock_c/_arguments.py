@@ -23,19 +23,24 @@ MIN_TTL, MAX_TTL = 0.05, 1e9  # seconds
 # The names that other libraries use for an argument, and its names in Redisson and in the other classes.
 _SYNONYMS = {
     ("key", "name", "lock_name"): ("key", "name"),
-    ("ex", "timeout", "ttl", "expire", "expiry", "lease_time"): ("ex", "timeout"),
+    ("ex", "timeout", "ttl", "expire", "expiry", "lease", "lease_time"): ("ex", "timeout"),
     ("wait", "wait_time", "max_wait", "acquire_timeout"): ("blocking_timeout", "blocking_timeout"),
     ("sleep", "sleeptime_l", "sleeptime_h", "retry_delay"): ("sleeptime_l and sleeptime_h", "sleep"),
     ("retry_count", "retry_times", "retries"): ("retry_count", "blocking_timeout"),
 }
 
 
-def reject_unknown(class_name: str, keywords: Iterable[str]) -> None:
-    """Reject unexpected keyword arguments, and suggest the right name where there is one."""
+def reject_unknown(class_name: str, keywords: Iterable[str], *, always_renewed: bool = False) -> None:
+    """Reject unexpected keyword arguments, and suggest the right name where there is one.
+
+    `always_renewed` is true for the classes that have `lease` but neither `timeout` nor `sleep`.
+    """
     for keyword in keywords:
         text = f"{class_name}() got an unexpected keyword argument {keyword!r}"
         for synonyms, (in_redisson, elsewhere) in _SYNONYMS.items():
-            if keyword in synonyms:
+            if keyword in synonyms and always_renewed and elsewhere == "timeout":
+                text += "; it is always renewed: lease sets the TTL, and blocking_timeout limits the wait"
+            elif keyword in synonyms and (elsewhere == "blocking_timeout" or not always_renewed):
                 text += f"; here it is called {in_redisson if class_name == 'Redisson' else elsewhere}"
         raise TypeError(text)
 
@@ -170,6 +175,18 @@ def lock_name(value: object) -> str | bytes:
         return name
     # redis-py sends the value of a str Enum, which format() does not return.
     return key_text("name", str.__str__(value) if isinstance(value, str) else value)
+
+
+def lock_names(value: object) -> tuple[str | bytes, ...]:
+    """Return the distinct `names` of a MultiLock."""
+    if isinstance(value, (str, bytes, bytearray, memoryview)) or not isinstance(value, Iterable):
+        raise TypeError(
+            f'names must be a collection of lock names, such as ["a", "b"], not {type(value).__name__}'
+        )
+    names = tuple(dict.fromkeys(map(lock_name, value)))
+    if not names:
+        raise ValueError("names must not be empty: such a lock would exclude nobody")
+    return names
 
 
 def key_prefix(value: object) -> str:

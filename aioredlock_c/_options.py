@@ -108,12 +108,21 @@ def lock_options(
     renew: bool | None = None,
     stall_limit: Seconds = DEFAULT_STALL_LIMIT,
     yield_to_pollers: bool = True,
+    lease: Seconds | None = None,
 ) -> LockOptions:
     """Validate the arguments of a Lock. Locks with equal arguments share the result.
 
     Raises:
         TypeError, ValueError: An argument is invalid.
     """
+    if lease is not None:
+        if timeout is not None or not (renew is None or renew):
+            other = "renew=False" if timeout is None else "timeout"
+            raise ValueError(
+                f"lease and {other} cannot be combined: lease=N means timeout=N, renew=True. "
+                "Use lease for a renewed lock, timeout for one that expires, and blocking_timeout to limit the wait"
+            )
+        timeout, renew = _arguments.ttl("lease", lease), True
     return _shared_lock_options(
         None if timeout is None else _arguments.ttl("timeout", timeout),
         _arguments.finite_seconds("sleep", sleep),

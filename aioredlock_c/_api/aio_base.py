@@ -68,7 +68,15 @@ def check_cancellable(on_lost: object, key: str, *, in_block: bool) -> None:
         raise RuntimeError(f'lock {key!r}: on_lost="cancel" cancels a task, and none runs')
 
 
-async def release_hold(hold: KeyHold) -> None:
+def watch_for_loss(hold: holding.AnyHold, on_lost: OnLost[T], subject: T) -> None:
+    """Apply `on_lost` to a hold that the running task has acquired. A callback gets `subject` as its first argument."""
+    if callable(on_lost):
+        holding.set_on_lost(hold, LoopCallback(on_lost, subject))
+    elif on_lost == "cancel" and (task := asyncio.current_task()) is not None:
+        holding.set_on_lost(hold, BlockCanceller(task))
+
+
+async def release_hold(hold: holding.AnyHold) -> None:
     """Release a hold and notify its observers."""
     if hold.observation is not None:
         hold.observation.release_started()
@@ -184,7 +192,7 @@ class BaseLock(_core.Lock):
         if on_lost is not None or may_rewrite_keys(redis):
             self._arl_customized = True
 
-    async def _arl_acquire(self, wait: WaitPolicy, *, in_block: bool) -> bool:
+    async def _arl_acquire(self: Self, wait: WaitPolicy, *, in_block: bool) -> bool:
         client, name, options = self._arl_redis, self._arl_name, self._arl_options
         check_cancellable(self._arl_on_lost, self._arl_key, in_block=in_block)
         observation = observe(self, client, self._arl_key, threaded=False)
@@ -199,16 +207,10 @@ class BaseLock(_core.Lock):
                 observation.wait_failed(error)
             raise
         if hold is not None:
-            self._arl_watch_for_loss(hold)
+            watch_for_loss(hold, self._arl_on_lost, self)
         if observation is not None:
             holding.report_wait(observation, hold)
         return hold is not None
-
-    def _arl_watch_for_loss(self: Self, hold: KeyHold) -> None:
-        if callable(self._arl_on_lost):
-            holding.set_on_lost(hold, LoopCallback(self._arl_on_lost, self))
-        elif self._arl_on_lost == "cancel" and (task := asyncio.current_task()) is not None:
-            holding.set_on_lost(hold, BlockCanceller(task))
 
     def _arl_acquire_for_block(self) -> Awaitable[bool]:
         return self._arl_acquire(self._arl_options.resolve_wait(), in_block=True)

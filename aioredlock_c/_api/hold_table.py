@@ -1,112 +1,140 @@
-"""The permits that one semaphore object has handed out, and which of them an exit or a `release()` gives back."""
+"""The holds that one shared object has handed out, and which of them an exit or a `release()` gives back."""
 
 from __future__ import annotations
 
 import weakref
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from .._compat.frames import Scope
-from .._primitives.hold import KeyHold
-from .._primitives.protocols import Owner
+from .._primitives.owners import Caller
+from .holding import AnyHold
 
-PermitT = TypeVar("PermitT")
+HoldT = TypeVar("HoldT", bound=AnyHold)
+HandleT = TypeVar("HandleT")
 
-MAX_LOST_PERMITS = 1000  # kept for their release(); a program may also leave every permit to its timeout
+MAX_LOST_HOLDS = 1000  # kept for their release(); a program may also leave every permit to its timeout
 
 
 @dataclass(eq=False)
-class Entry(Generic[PermitT]):
-    """One permit that was handed out.
+class Entry(Generic[HoldT, HandleT]):
+    """One hold that was handed out.
 
     Attributes:
         scope: The caller of `__enter__`, or None for `acquire()`.
-        permit: The lock object that the caller received.
-        keep_alive: The same object, if the semaphore needs it later.
+        handle: The public object that the caller received.
+        keep_alive: The same object, if it is needed later.
     """
 
-    hold: KeyHold
-    owner: Owner
+    hold: HoldT
+    caller: Caller
     scope: Scope | None
-    permit: weakref.ref[PermitT] | None = None
-    keep_alive: PermitT | None = None
+    handle: weakref.ref[HandleT] | None = None
+    keep_alive: HandleT | None = None
 
-    def live_permit(self) -> PermitT | None:
-        """Return the lock object, unless the caller has discarded it."""
-        return None if self.permit is None else self.permit()
+    def live_handle(self) -> HandleT | None:
+        """Return the public object, unless the caller has discarded it."""
+        return None if self.handle is None else self.handle()
+
+    def index_keys(self) -> list[Hashable]:
+        """Return the values by which the table finds it."""
+        identity = None if self.scope is None else self.scope.identity()
+        return [self.caller] if identity is None else [self.caller, identity]
 
 
-class PermitTable(Generic[PermitT]):
-    """Keeps the holds alive. A synchronous semaphore changes it only on the I/O thread, where no signal interrupts."""
+class HoldTable(Generic[HoldT, HandleT]):
+    """Keeps the holds of a lock alive. A caller of `release()` gets only its own.
+
+    A synchronous object changes its table only on the I/O thread, where no signal interrupts.
+    """
 
     def __init__(self) -> None:
-        self._entries: dict[Entry[PermitT], None] = {}  # an ordered set, oldest first
-        self._unmatched_exits: list[set[Entry[PermitT]]] = []  # for each, the entries that it may belong to
+        self._entries: dict[Entry[HoldT, HandleT], None] = {}  # an ordered set, oldest first
+        self._index: dict[
+            Hashable, dict[Entry[HoldT, HandleT], None]
+        ] = {}  # the same, by caller and by scope
+        self._unmatched_exits: list[
+            set[Entry[HoldT, HandleT]]
+        ] = []  # for each, the entries that it may belong to
+        self._sweep_in = 0  # additions
 
-    def add(self, entry: Entry[PermitT]) -> None:
-        """Keep an entry, and forget those that were released through their lock object."""
-        if entry.scope is None:
-            acquired = [each for each in self._entries.copy() if each.scope is None]
-            lost = [each for each in acquired if each.hold.open and each.hold.reason]
-            for each in [each for each in acquired if not each.hold.open] + lost[:-MAX_LOST_PERMITS]:
-                self.discard(each)
+    def add(self, entry: Entry[HoldT, HandleT]) -> None:
+        """Keep an entry."""
+        self._sweep_in -= 1
+        if self._sweep_in <= 0:
+            self._sweep()
         self._entries[entry] = None
+        for key in entry.index_keys():
+            self._index.setdefault(key, {})[entry] = None
 
-    def discard(self, entry: Entry[PermitT]) -> None:
+    def discard(self, entry: Entry[HoldT, HandleT]) -> None:
         """Forget an entry."""
-        self._entries.pop(entry, None)
+        if entry in self._entries:
+            del self._entries[entry]
+            for key in entry.index_keys():
+                del self._index[key][entry]
+                if not self._index[key]:
+                    del self._index[key]
 
-    def held_names(self) -> set[str]:
-        """Return the names of the permits that are held now. Any thread."""
-        return {entry.hold.name for entry in list(self._entries.copy()) if entry.hold.remaining() > 0}
+    def _sweep(self) -> None:
+        """Forget what was released through its handle. It runs so rarely that its cost per addition is constant."""
+        acquired = [each for each in self._entries.copy() if each.scope is None]
+        lost = [each for each in acquired if each.hold.open and each.hold.reason]
+        for each in [each for each in acquired if not each.hold.open] + lost[:-MAX_LOST_HOLDS]:
+            self.discard(each)
+        self._sweep_in = len(self._entries) // 4
 
-    def take_for_release(self, owner: Owner) -> list[Entry[PermitT]]:
-        """Remove and return the entries that `release()` gives back, or [] if nothing is held.
+    def _newest_first(self, key: Hashable) -> Iterable[Entry[HoldT, HandleT]]:
+        return reversed(self._index.get(key, {}))
 
-        As with the standard semaphores, any task or thread may release what `acquire()` took.
-        """
-        entries = [entry for entry in self._entries.copy() if entry.hold.open]
-        acquired = [entry for entry in entries if entry.scope is None]
-        candidates = (
-            _newest_of(owner, acquired)
-            # The caller may be the one that lost it. Releasing another permit would then exceed the limit.
-            or [entry for entry in acquired if entry.hold.remaining() == 0]
-            # No caller can tell these apart.
-            or [entry for entry in acquired if entry.live_permit() is None]
-            or _newest_of(owner, entries)
-            or acquired
-        )
-        return self._take(candidates[0]) if candidates else []
+    def take_for_release(self, caller: Caller) -> list[Entry[HoldT, HandleT]]:
+        """Return the entries that `release()` gives back, or [] if nothing is held."""
+        for entry in self._newest_first(caller):
+            if entry.hold.open:
+                return (
+                    self._take(entry) if entry.scope is None else [entry]
+                )  # a block's exit must still find it
+        return []
 
-    def take_for_exit(self, owner: Owner, scope: Scope) -> list[Entry[PermitT]] | None:
+    def take_for_exit(self, caller: Caller, scope: Scope) -> list[Entry[HoldT, HandleT]] | None:
         """Remove and return the entries that an exit gives back, or None if nothing is held.
 
         If the exit could belong to several entries, the result is empty. A later exit returns the entry as soon as it
         is certain that its block has ended.
         """
-        entries = list(self._entries.copy())
-        candidates = [entry for entry in entries if entry.scope and entry.scope.matches(scope)]
-        if candidates and scope.frame_id is not None:
-            return self._take(candidates[-1])  # the `with` statements of one frame are nested
-        own = _newest_of(owner, candidates)
+        for entry in self._newest_first(scope.identity()):
+            if (
+                scope.frame_id is not None or entry.caller == caller
+            ):  # the `with` statements of one frame are nested
+                return self._take_block(entry)
+        candidates = list(self._newest_first(scope.identity()))
         if not candidates:
-            candidates = [entry for entry in entries if entry.scope and entry.scope.frame_id is None]
-            acquired = [entry for entry in entries if entry.scope is None and entry.hold.open]
-            own = _newest_of(owner, candidates) or _newest_of(owner, acquired)
-            if not own and not candidates:  # a `with` statement, whose exit a wrapper function has hidden
-                own = _newest_of(owner, [entry for entry in entries if entry.scope])
-        if own:
-            return self._take(own[0])
-        if not candidates:
-            return self.take_for_release(None) or None
+            own = list(self._newest_first(caller))
+            if found := [entry for entry in own if _is_manual(entry)] or [
+                entry for entry in own if _is_acquired(entry)
+            ]:
+                return self._take_block(found[0])
+            candidates = [entry for entry in self._entries.copy() if _is_manual(entry)]
+            if not candidates:  # a `with` statement, whose exit a wrapper function has hidden
+                found = [entry for entry in own if entry.scope]
+                return self._take_block(found[0]) if found else self.take_for_release(caller) or None
         self._unmatched_exits.append(set(candidates))
         return self._take_matched()
 
-    def _take(self, entry: Entry[PermitT]) -> list[Entry[PermitT]]:
+    def _take_block(self, block: Entry[HoldT, HandleT]) -> list[Entry[HoldT, HandleT]]:
+        """If the block has released its hold and acquired another, its exit gives that one back."""
+        newest = next(iter(self._newest_first(block.caller)))
+        if not block.hold.open and _is_acquired(newest):
+            self.discard(block)
+            block = newest
+        return self._take(block)
+
+    def _take(self, entry: Entry[HoldT, HandleT]) -> list[Entry[HoldT, HandleT]]:
         self.discard(entry)
         return [entry, *self._take_matched()]
 
-    def _take_matched(self) -> list[Entry[PermitT]]:
+    def _take_matched(self) -> list[Entry[HoldT, HandleT]]:
         """If N exits can only belong to the same N entries, all of those blocks have ended."""
         exits = self._unmatched_exits
         for candidates in exits:
@@ -122,5 +150,39 @@ class PermitTable(Generic[PermitT]):
         return []
 
 
-def _newest_of(owner: Owner, entries: list[Entry[PermitT]]) -> list[Entry[PermitT]]:
-    return [entry for entry in entries if owner is not None and entry.owner == owner][-1:]
+class PermitTable(HoldTable[HoldT, HandleT]):
+    """The table of a semaphore. As with the standard ones, any task or thread may release what `acquire()` took."""
+
+    def held_names(self) -> set[str]:
+        """Return the names of the permits that are held now. Any thread."""
+        return {entry.hold.key for entry in list(self._entries.copy()) if entry.hold.remaining() > 0}
+
+    def take_for_release(self, caller: Caller) -> list[Entry[HoldT, HandleT]]:
+        """See `HoldTable`."""
+        for entry in self._newest_first(caller):
+            if _is_acquired(entry):
+                return self._take(entry)
+        acquired = [entry for entry in self._entries.copy() if _is_acquired(entry)]
+        candidates = (
+            # The caller may be the one that lost it. Releasing another permit would then exceed the limit.
+            [entry for entry in acquired if entry.hold.remaining() == 0]
+            # No caller can tell these apart.
+            or [entry for entry in acquired if entry.live_handle() is None]
+            or [entry for entry in self._newest_first(caller) if entry.hold.open]
+            or acquired
+        )
+        return self._take(candidates[0]) if candidates else []
+
+    def _take_block(self, block: Entry[HoldT, HandleT]) -> list[Entry[HoldT, HandleT]]:
+        """A permit that the block has acquired in addition is not the block's own."""
+        return self._take(block)
+
+
+def _is_acquired(entry: Entry[HoldT, HandleT]) -> bool:
+    """Tell whether `acquire()` has returned it, and it is not released yet."""
+    return entry.scope is None and entry.hold.open
+
+
+def _is_manual(entry: Entry[HoldT, HandleT]) -> bool:
+    """Tell whether it was entered by something other than a `with` statement."""
+    return entry.scope is not None and entry.scope.frame_id is None

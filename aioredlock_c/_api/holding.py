@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+from typing import TypeAlias
+
 from .. import _arguments
 from .._arguments import Seconds
 from .._events import Observation
 from .._log import log, printable
 from .._options import LockOptions, RedissonOptions
 from .._primitives.hold import KeyHold, ReleaseOutcome
+from .._primitives.hold_group import HoldGroup
 from .._primitives.on_lost import BlockCanceller
 from .._primitives.protocols import LossCallback
 from .._transport.queries import fencing_token
 from ..exceptions import LockError, LockLostError, LockNotAcquiredError, lock_error
 from .runner import Runner
+
+AnyHold: TypeAlias = KeyHold | HoldGroup
 
 _AFTER_THE_BLOCK = " (the body has ended)"
 
@@ -22,13 +27,13 @@ def not_acquired_error(client: object, key: str) -> LockNotAcquiredError:
     return lock_error(LockNotAcquiredError, client, key, "was not acquired: somebody else has it")
 
 
-def set_on_lost(hold: KeyHold, callback: LossCallback) -> None:
+def set_on_lost(hold: AnyHold, callback: LossCallback) -> None:
     """Report a loss to `callback` instead of the log."""
     hold.on_lost = callback
     hold.add_loss_callback(callback)
 
 
-def report_wait(observation: Observation, hold: KeyHold | None) -> None:
+def report_wait(observation: Observation, hold: AnyHold | None) -> None:
     """Report a wait that has ended without an exception, and go on observing the hold."""
     observation.wait_ended("given up" if hold is None else "acquired")
     if hold is not None:
@@ -36,14 +41,14 @@ def report_wait(observation: Observation, hold: KeyHold | None) -> None:
         hold.add_loss_callback(observation.lost)
 
 
-def report_release(hold: KeyHold) -> None:
+def report_release(hold: AnyHold) -> None:
     """Report to the hold's observers how its release has ended."""
     if hold.observation is not None and not hold.open:
         confirmed = hold.release_outcome is ReleaseOutcome.RELEASED
         hold.observation.hold_ended(hold.reason or ("released" if confirmed else "unconfirmed"))
 
 
-def ensure_held(hold: KeyHold, seconds: Seconds | None = None) -> None:
+def ensure_held(hold: AnyHold, seconds: Seconds | None = None) -> None:
     """Implement `ensure_held()`."""
     required = 0.0 if seconds is None else _arguments.ttl("seconds", seconds)
     remaining = hold.remaining()
@@ -70,7 +75,7 @@ async def fence(hold: KeyHold, runner: Runner) -> int:
 
 
 def handle_exit_error(
-    hold: KeyHold,
+    hold: AnyHold,
     options: LockOptions | RedissonOptions,
     error: Exception,
     raised: object,

@@ -2,29 +2,30 @@
 
 from __future__ import annotations
 
-import weakref
-from typing import ClassVar, Generic, SupportsIndex
+from collections.abc import Sequence
+from typing import SupportsIndex
 
 from .. import _arguments
-from .._compat.frames import Scope
 from .._keys import permit_key
 from .._options import LockOptions, WaitPolicy
 from .._primitives.any_of import AnyOf, Cursor
 from .._primitives.hold import KeyHold
 from .._primitives.mutex import Mutex
-from .._primitives.protocols import Owner, Primitive
+from .._primitives.owners import Caller
+from .._primitives.protocols import Primitive
 from .._transport.clients import Client
 from .._transport.detect import pools_of
 from .._transport.queries import key_exists
 from ..exceptions import LockError, LockNotAcquiredError, lock_error
-from .permits import Entry, PermitT, PermitTable
+from .hold_table import HandleT, PermitTable
 from .runner import Runner
+from .shared_base import SharedBase
 
 
-class SemaphoreBase(Generic[PermitT]):
+class SemaphoreBase(SharedBase[KeyHold, HandleT]):
     """One lock per permit, so every guarantee of a lock holds for each permit."""
 
-    _arl_threaded: ClassVar[bool]
+    _arl_table: PermitTable[KeyHold, HandleT]
 
     def __init__(self, redis: Client, name: str, limit: SupportsIndex, options: LockOptions) -> None:
         self.limit = _arguments.permit_count(limit)
@@ -34,15 +35,18 @@ class SemaphoreBase(Generic[PermitT]):
         self.redis = redis
         self._arl_options = options
         self._arl_cursor = Cursor()
-        self._arl_table: PermitTable[PermitT] = PermitTable()
+        self._arl_table = PermitTable()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} name={self.name!r} limit={self.limit}>"
 
-    async def _arl_take(
-        self, server_name: str, owner: Owner, scope: Scope | None, wait: WaitPolicy
-    ) -> Entry[PermitT] | None:
-        """Acquire a permit and keep it. `server_name` is the name with the client's key prefix."""
+    def _arl_names(self) -> Sequence[str]:
+        return (self.name,)
+
+    async def _arl_new_hold(
+        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, *, in_block: bool
+    ) -> KeyHold | None:
+        (server_name,) = server_keys
 
         def mutex_at(index: int) -> Mutex:
             return Mutex(
@@ -54,25 +58,7 @@ class SemaphoreBase(Generic[PermitT]):
 
         permits: Primitive[KeyHold] = AnyOf(mutex_at, self.limit, self._arl_cursor)
         # Only a task's block is expected to end where it began, so only there can a second wait be a mistake.
-        hold = await permits.acquire(None if scope is None or self._arl_threaded else owner, wait)
-        if hold is None:
-            return None
-        entry: Entry[PermitT] = Entry(hold, owner, scope)
-        self._arl_table.add(entry)
-        return entry
-
-    def _arl_permit(self, entry: Entry[PermitT]) -> PermitT:
-        """Return the entry's lock object, and create it if there is none."""
-        permit = entry.live_permit()
-        if permit is None:
-            permit = self._arl_new_permit(entry.hold)
-            entry.permit = weakref.ref(permit)
-            if entry.scope is not None or entry.hold.on_lost is not None:
-                entry.keep_alive = permit
-        return permit
-
-    def _arl_new_permit(self, hold: KeyHold) -> PermitT:
-        raise NotImplementedError
+        return await permits.acquire(caller.owner if in_block and not self._arl_threaded else None, wait)
 
     async def _arl_all_taken(self, runner: Runner) -> bool:
         held_here = self._arl_table.held_names()

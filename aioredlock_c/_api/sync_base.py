@@ -8,7 +8,6 @@ from typing import TypeVar
 from .._core import _monotonic
 from .._options import WaitPolicy
 from .._portal.call import call
-from .._primitives.hold import KeyHold
 from .._transport.clients import Client
 from .._transport.prefixes import resolve_key_sync
 from .._transport.queries import Query, can_send_sync, send, send_sync
@@ -54,7 +53,7 @@ def resolve(client: Client, name: str | bytes, wait: WaitPolicy) -> tuple[str, W
     return resolve_key_sync(client, name, wait.timeout), wait.after(_monotonic() - started_at)
 
 
-def release_hold(hold: KeyHold) -> None:
+def release_hold(hold: holding.AnyHold) -> None:
     """Release a hold and notify its observers on the calling thread."""
     if hold.observation is not None:
         hold.observation.release_started()

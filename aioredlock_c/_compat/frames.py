@@ -44,11 +44,9 @@ class Scope:
     frame_id: int | None = None
     delegate: object = None
 
-    def matches(self, other: Scope) -> bool:
-        """Return whether both are known to be the same caller."""
-        if self.frame_id is not None:
-            return self.frame_id == other.frame_id
-        return self.delegate is not None and self.delegate is other.delegate
+    def identity(self) -> tuple[int | None, int] | None:
+        """Return a value that is equal for the same caller, or None if the caller is unknown."""
+        return None if self.frame_id is None and self.delegate is None else (self.frame_id, id(self.delegate))
 
 
 def caller_scope(manager: object, *, entering: bool) -> Scope:

@@ -79,7 +79,7 @@ def _deadlock_error(waiting: Hold) -> RuntimeError:
     holder = "this task holds the same key" if waiting.thread is None else "this thread holds it already"
     return RuntimeError(
         f"lock {waiting.key!r} is in use already: {holder}, and would wait for ever (deadlock). "
-        "The lock is not reentrant: release it first"
+        "The lock is not reentrant: release it first, or use RLock with the same client in both places"
     )
 
 

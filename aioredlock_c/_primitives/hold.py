@@ -22,7 +22,8 @@ from .protocols import LossCallback
 Failure: TypeAlias = str | Exception | None
 
 # By `enum arl_reason` of src/core/arl.h.
-_REASONS: dict[int, Reason] = {1: "expired", 2: "limit", 3: "refused", 4: "deleted", 5: "taken"}
+REASON_DELETED = 4
+_REASONS: dict[int, Reason] = {1: "expired", 2: "limit", 3: "refused", REASON_DELETED: "deleted", 5: "taken"}
 _EXPLANATIONS: dict[Reason, str] = {
     "expired": "its lease expired before it could be renewed",
     "limit": "it reached its timeout; renew=True renews it",

@@ -9,7 +9,20 @@ One daemon thread per process acquires, renews and releases the locks of all thr
 """
 
 from ..exceptions import LockError, LockLostError, LockNotAcquiredError, LockNotOwnedError
+from .hold import Hold
 from .lock import Lock
+from .reentrant import MultiLock, ReadWriteLock, RLock
 from .semaphore import Semaphore
 
-__all__ = ["Lock", "LockError", "LockLostError", "LockNotAcquiredError", "LockNotOwnedError", "Semaphore"]
+__all__ = [
+    "Hold",
+    "Lock",
+    "LockError",
+    "LockLostError",
+    "LockNotAcquiredError",
+    "LockNotOwnedError",
+    "MultiLock",
+    "RLock",
+    "ReadWriteLock",
+    "Semaphore",
+]

@@ -76,6 +76,8 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             less makes a single attempt.
         thread_local: True lets only the acquiring thread use and release the hold. False lets any thread.
         raise_on_release_error: False logs a failed release at the end of the block instead of raising.
+        lease: The length of each lease of a renewed lock, and so how long others wait after a crash. It means
+            ``timeout=lease, renew=True``, and cannot be combined with `timeout`.
         renew: True renews the lock even with a `timeout`, which is then the length of each lease.
         on_lost: None logs a loss as a WARNING. A function is called as `on_lost(lock, error)` on a thread of its own,
             in the context of the acquire, at most once per hold.
@@ -103,6 +105,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         thread_local: bool = True,
         raise_on_release_error: bool = True,
         *,
+        lease: Seconds | None = None,
         renew: bool | None = None,
         on_lost: Callable[[Self, LockLostError], object] | None = None,
         yield_to_pollers: bool = True,
@@ -119,6 +122,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             raise_on_release_error,
             renew,
             yield_to_pollers=yield_to_pollers,
+            lease=lease,
         )
         self._arl_set_arguments(redis, name, options)
         self._arl_on_lost = on_lost

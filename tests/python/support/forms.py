@@ -21,6 +21,7 @@ class Form:
         self.threaded, self.server = threaded, server
         module = aioredlock_c.sync if threaded else aioredlock_c
         self.Lock, self.Semaphore = module.Lock, module.Semaphore
+        self.RLock, self.MultiLock, self.ReadWriteLock = module.RLock, module.MultiLock, module.ReadWriteLock
         self.admin = redis.Redis(port=server.port)
         self._clients = []
 

@@ -1,0 +1,200 @@
+"""What RLock, MultiLock, ReadWriteLock and their Hold share in both forms."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping, Sequence
+from typing import NoReturn, SupportsIndex
+
+from .. import _arguments
+from .._arguments import LockName, Seconds
+from .._options import DEFAULT_STALL_LIMIT, DEFAULT_TTL, LockOptions, WaitPolicy, lock_options
+from .._primitives.all_of import acquire_all
+from .._primitives.hold import KeyHold
+from .._primitives.hold_group import Algorithm, HoldGroup
+from .._primitives.mutex import Mutex
+from .._primitives.owners import Caller, Mode
+from .._primitives.read_write import ReadWrite, check_supported
+from .._primitives.read_write_holds import ReaderHold
+from .._transport.clients import Client
+from .._transport.detect import pools_of
+from .._transport.prefixes import decoded
+from ..exceptions import LockError, LockNotAcquiredError, lock_error
+from . import holding
+from .hold_table import HandleT, HoldTable
+from .runner import Runner
+from .shared_base import SharedBase
+
+NAMES_SHOWN = 3  # of a MultiLock, in messages and events
+
+
+def reentrant_options(
+    lock: object,
+    unknown: Mapping[str, object],
+    lease: Seconds | None,
+    blocking_timeout: Seconds | None,
+    raise_on_release_error: bool,
+    yield_to_pollers: bool,
+    stall_limit: Seconds = DEFAULT_STALL_LIMIT,
+) -> LockOptions:
+    """Validate the keyword arguments of `lock`'s constructor. Raises TypeError or ValueError."""
+    _arguments.reject_unknown(type(lock).__name__, unknown, always_renewed=True)
+    return lock_options(
+        lease=lease,
+        blocking_timeout=_arguments.wait_timeout(blocking_timeout),
+        raise_on_release_error=raise_on_release_error,
+        stall_limit=stall_limit,
+        yield_to_pollers=yield_to_pollers,
+    )
+
+
+class RLockKind:
+    """Marks both forms of RLock, for `watch_locks`."""
+
+
+class MultiLockKind:
+    """Marks both forms of MultiLock."""
+
+
+class ReadWriteKind:
+    """Marks both forms of ReadWriteLock."""
+
+
+class _NotCopyable:
+    def __reduce_ex__(self, protocol: SupportsIndex) -> NoReturn:
+        raise TypeError(
+            f"cannot copy or pickle {type(self).__name__}: a lease belongs to one object of one process"
+        )
+
+
+class ReentrantBase(SharedBase[HoldGroup, HandleT], _NotCopyable):
+    """An RLock, a MultiLock, or one side of a ReadWriteLock."""
+
+    _arl_part_of: type | None = None  # the class of that ReadWriteLock
+
+    def __init__(
+        self, redis: Client, names: Sequence[str | bytes], options: LockOptions, on_lost: object, mode: Mode
+    ) -> None:
+        _arguments.check_on_lost(on_lost, threaded=self._arl_threaded)
+        pools_of(redis, self._arl_threaded)
+        self.redis = redis
+        self.names = tuple(sorted({decoded(redis, name) for name in names}))
+        hidden = len(self.names) - NAMES_SHOWN
+        self.name = ", ".join(self.names[:NAMES_SHOWN]) + (f" and {hidden} more" if hidden > 0 else "")
+        if mode != "exclusive":
+            check_supported(redis, self.name)
+        self._arl_given_names, self._arl_options, self._arl_mode = names, options, mode
+        self._arl_table = HoldTable()
+
+    def __repr__(self) -> str:
+        kind = type(self).__name__ if self._arl_mode == "exclusive" else f"ReadWriteLock.{self._arl_mode}"
+        return f"<{kind} name={self.name!r}>"
+
+    def _arl_wait(self, blocking: bool | None, blocking_timeout: Seconds | None) -> WaitPolicy:
+        if blocking is not None and not isinstance(blocking, bool):
+            raise TypeError(
+                f"blocking must be True or False, not {blocking!r:.200}: use blocking_timeout=... to limit the wait"
+            )
+        return self._arl_options.resolve_wait(blocking, _arguments.wait_timeout(blocking_timeout))
+
+    def _arl_names(self) -> Sequence[str | bytes]:
+        return self._arl_given_names
+
+    def _arl_algorithm(self, server_keys: Sequence[str]) -> Algorithm:
+        mutexes = [
+            Mutex(self.redis, decoded(self.redis, name), key, self._arl_options)
+            for name, key in zip(self._arl_given_names, server_keys, strict=True)
+        ]
+        if self._arl_mode == "exclusive":
+            return functools.partial(acquire_all, mutexes)
+        lock = ReadWrite(mutexes[0], self._arl_options.timeout or DEFAULT_TTL)
+        return lock.acquire_read if self._arl_mode == "read" else lock.acquire_write
+
+    async def _arl_new_hold(
+        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, *, in_block: bool
+    ) -> HoldGroup | None:
+        algorithm = self._arl_algorithm(server_keys)
+        group = HoldGroup(self.redis, self.name)
+        if not await group.acquire(algorithm, caller, wait):
+            return None
+        for hold in group.holds:
+            if len(hold.users) == 1:  # not re-entered
+                for part in hold.parts():
+                    part.in_block = in_block
+                    self._arl_key_acquired(part)
+        return group
+
+    def _arl_key_acquired(self, hold: KeyHold) -> None:
+        """Let the form register a new key."""
+
+    def _arl_not_acquired_error(self) -> LockNotAcquiredError:
+        waited = self._arl_options.resolve_wait().timeout
+        cause = {
+            "exclusive": "somebody else has it"
+            if len(self.names) == 1
+            else "somebody else has one of its keys",
+            "read": "a writer has it or waits for it",
+            "write": "a reader or another writer has it",
+        }[self._arl_mode]
+        return lock_error(
+            LockNotAcquiredError, self.redis, self.name, f"was not acquired within {waited} s: {cause}"
+        )
+
+    def _arl_not_held_error(self) -> LockError:
+        caller = "thread" if self._arl_threaded else "task"
+        text = f"is not held by this {caller} through this object: call release() on the Hold that acquire() returned"
+        return lock_error(LockError, self.redis, self.name, text)
+
+
+class HoldBase(_NotCopyable):
+    """The public face of a `HoldGroup`."""
+
+    def __init__(self, group: HoldGroup, options: LockOptions) -> None:
+        self._arl_group, self._arl_options = group, options
+
+    @property
+    def name(self) -> str:
+        """The lock's name. For a MultiLock, it is the first of its names, separated by commas."""
+        return self._arl_group.key
+
+    def is_locked(self) -> bool:
+        """Return whether every key is certainly still held, without I/O."""
+        return self._arl_group.remaining() > 0
+
+    def remaining(self) -> float:
+        """Return the seconds until the first lease ends unless it is renewed, or 0.0 if it is not held. No I/O."""
+        return self._arl_group.remaining()
+
+    def ensure_held(self, seconds: Seconds | None = None) -> None:
+        """Check that every key is held, without I/O.
+
+        Args:
+            seconds: For how much longer they must be held, from 0.05 to 1e9.
+
+        Raises:
+            LockLostError: The lock is not held, or a lease ends sooner.
+            TypeError, ValueError: `seconds` is invalid.
+        """
+        holding.ensure_held(self._arl_group, seconds)
+
+    def __repr__(self) -> str:
+        remaining = self.remaining()
+        return f"<Hold name={self.name!r} " + (
+            f"held remaining={remaining:.2f}s>" if remaining > 0 else "not held>"
+        )
+
+    async def _arl_fence(self, name: LockName | None, runner: Runner) -> int:
+        group, holds = self._arl_group, self._arl_group.holds
+        holding.ensure_held(group)
+        if isinstance(holds[0], ReaderHold):
+            raise ValueError(
+                f"lock {self.name!r}: a reader has no fencing token; only the write lock has one"
+            )
+        if name is not None:
+            wanted = decoded(group.redis, _arguments.lock_name(name))
+            holds = [hold for hold in holds if hold.name == wanted]
+        if len(holds) != 1:
+            raise ValueError(f"name must be one of the lock's names ({self.name}), not {name!r:.200}")
+        token = await holding.fence(holds[0], runner)
+        holding.ensure_held(group)
+        return token

@@ -1,0 +1,72 @@
+"""The base of the objects that several callers can hold at once: the semaphore and the reentrant locks."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Sequence
+from typing import ClassVar, Generic
+
+from .._compat.frames import Scope
+from .._options import LockOptions, WaitPolicy
+from .._primitives.owners import Caller
+from .._transport.clients import Client
+from ..exceptions import LockError, LockNotAcquiredError
+from .hold_table import Entry, HandleT, HoldT, HoldTable
+
+
+class SharedBase(Generic[HoldT, HandleT]):
+    """Each acquisition is an entry in a table, and its caller receives a public object for it: the handle.
+
+    A public class combines a form (`aio_shared` or `sync_shared`) with a kind (`semaphore_base` or `reentrant_base`).
+
+    Attributes:
+        name: The name in messages and events.
+    """
+
+    redis: Client
+    name: str
+    _arl_threaded: ClassVar[bool]
+    _arl_options: LockOptions
+    _arl_table: HoldTable[HoldT, HandleT]
+
+    async def _arl_take(
+        self, server_keys: Sequence[str], caller: Caller, scope: Scope | None, wait: WaitPolicy
+    ) -> Entry[HoldT, HandleT] | None:
+        """Acquire a hold and keep it."""
+        hold = await self._arl_new_hold(server_keys, caller, wait, in_block=scope is not None)
+        if hold is None:
+            return None
+        entry: Entry[HoldT, HandleT] = Entry(hold, caller, scope)
+        self._arl_table.add(entry)
+        return entry
+
+    def _arl_handle(self, entry: Entry[HoldT, HandleT]) -> HandleT:
+        """Return the entry's handle, and create it if there is none."""
+        handle = entry.live_handle()
+        if handle is None:
+            handle = self._arl_new_handle(entry.hold)
+            entry.handle = weakref.ref(handle)
+            if entry.scope is not None or entry.hold.on_lost is not None:
+                entry.keep_alive = handle
+        return handle
+
+    # ---- provided by subclasses ----
+
+    def _arl_names(self) -> Sequence[str | bytes]:
+        """Return the names to resolve, as the application gave them."""
+        raise NotImplementedError
+
+    async def _arl_new_hold(
+        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, *, in_block: bool
+    ) -> HoldT | None:
+        """Run the algorithm. `server_keys` are the names with the client's key prefix."""
+        raise NotImplementedError
+
+    def _arl_new_handle(self, hold: HoldT) -> HandleT:
+        raise NotImplementedError
+
+    def _arl_not_acquired_error(self) -> LockNotAcquiredError:
+        raise NotImplementedError
+
+    def _arl_not_held_error(self) -> LockError:
+        raise NotImplementedError

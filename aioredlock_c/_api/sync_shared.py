@@ -1,0 +1,139 @@
+"""The synchronous form of `SharedBase`."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from .._compat.frames import Scope, caller_scope
+from .._core import SignalGuard
+from .._events import observe
+from .._options import WaitPolicy
+from .._portal.call import Call, call
+from .._portal.thread import submit
+from .._primitives.owners import Caller, calling_thread
+from .._transport.prefixes import may_rewrite_keys
+from ..exceptions import LockError
+from . import holding
+from .hold_table import Entry, HoldT
+from .shared_base import SharedBase
+from .sync_base import release_hold, resolve
+
+HandleT = TypeVar("HandleT", bound=SignalGuard)
+
+
+class _Progress(Generic[HoldT, HandleT]):
+    """How far one guarded call has come. It must have no `__init__`: see src/python/signal_guard.c.
+
+    Attributes:
+        call: The acquire on the I/O thread.
+        selected: The holds to release were taken out of the table. Set on the I/O thread.
+        entries: Those holds, or None if nothing was held.
+    """
+
+    call: Call[Entry[HoldT, HandleT] | None] | None = None
+    selected = False
+    entries: list[Entry[HoldT, HandleT]] | None = None
+
+
+class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
+    """Provides `with` and `release()`, which a signal handler cannot leave half done."""
+
+    _arl_threaded = True
+    _arl_progress = _Progress
+
+    if TYPE_CHECKING:
+
+        def __enter__(self) -> HandleT: ...  # type: ignore[override]
+        def _arl_guarded_acquire(self, *args: object) -> HandleT | None: ...
+
+    # ---- called by SignalGuard ----
+
+    def _arl_enter(self, progress: _Progress[HoldT, HandleT]) -> HandleT:
+        handle = self._arl_acquire(
+            progress, self._arl_options.resolve_wait(), caller_scope(self, entering=True)
+        )
+        if handle is None:
+            raise self._arl_not_acquired_error()
+        return handle
+
+    def _arl_acquire(
+        self, progress: _Progress[HoldT, HandleT], wait: WaitPolicy, scope: Scope | None
+    ) -> HandleT | None:
+        observation = observe(self, self.redis, self.name, threaded=True)
+        try:
+            server_keys = []
+            for name in self._arl_names():
+                if not isinstance(name, str) or may_rewrite_keys(self.redis):
+                    name, wait = resolve(self.redis, name, wait)
+                server_keys.append(name)
+            progress.call = Call()
+            entry = progress.call.run(self._arl_take, server_keys, calling_thread(), scope, wait)
+        except BaseException as error:
+            if observation is not None:
+                observation.wait_failed(error)
+            raise
+        handle = None if entry is None else self._arl_handle(entry)
+        if observation is not None:
+            holding.report_wait(observation, None if entry is None else entry.hold)
+        return handle
+
+    def _arl_release(self, progress: _Progress[HoldT, HandleT]) -> None:
+        entry = self._arl_entry_to_release(progress, None)
+        if entry is None:
+            raise self._arl_not_held_error()
+        self._arl_handle(entry).release()
+
+    def _arl_exit(self, progress: _Progress[HoldT, HandleT], raised: BaseException | None) -> None:
+        entry = self._arl_entry_to_release(progress, caller_scope(self, entering=False))
+        if entry is not None:
+            self._arl_handle(entry).__exit__(None, raised, None)
+        elif progress.entries is None and raised is None:
+            raise self._arl_not_held_error()
+
+    def _arl_entry_to_release(
+        self, progress: _Progress[HoldT, HandleT], scope: Scope | None
+    ) -> Entry[HoldT, HandleT] | None:
+        """Return the caller's entry, and release those of earlier exits that could not be matched until now."""
+
+        async def select(caller: Caller) -> list[Entry[HoldT, HandleT]]:
+            return self._arl_select(progress, caller, scope)
+
+        entries = call(select, calling_thread())
+        for earlier in entries[1:]:
+            with contextlib.suppress(LockError):  # it does not concern this caller
+                release_hold(earlier.hold)
+        return entries[0] if entries else None
+
+    def _arl_recover_acquire(self, progress: _Progress[HoldT, HandleT]) -> None:
+        if progress.call is not None:
+            progress.call.roll_back(self._arl_abandon)
+
+    def _arl_recover_release(self, progress: _Progress[HoldT, HandleT]) -> None:
+        submit(self._arl_abandon_selected, progress, calling_thread(), None)
+
+    def _arl_recover_exit(self, progress: _Progress[HoldT, HandleT]) -> None:
+        submit(self._arl_abandon_selected, progress, calling_thread(), caller_scope(self, entering=False))
+
+    # ---- on the I/O thread ----
+
+    def _arl_select(
+        self, progress: _Progress[HoldT, HandleT], caller: Caller, scope: Scope | None
+    ) -> list[Entry[HoldT, HandleT]]:
+        if not progress.selected:
+            table, progress.selected = self._arl_table, True
+            progress.entries = (
+                table.take_for_release(caller) if scope is None else table.take_for_exit(caller, scope)
+            )
+        return progress.entries or []
+
+    def _arl_abandon_selected(
+        self, progress: _Progress[HoldT, HandleT], caller: Caller, scope: Scope | None
+    ) -> None:
+        for entry in self._arl_select(progress, caller, scope):
+            entry.hold.abandon()
+
+    def _arl_abandon(self, entry: Entry[HoldT, HandleT] | None) -> None:
+        if entry is not None:
+            self._arl_table.discard(entry)
+            entry.hold.abandon()

@@ -1,0 +1,175 @@
+"""One acquisition of a reentrant lock: the keys that it has taken or re-entered."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Awaitable, Callable
+from typing import TypeAlias
+
+from .._compat.event_loop import running_loop
+from .._events import Observation
+from .._log import log
+from .._options import WaitPolicy
+from .._session.stats import Tally
+from .._transport.clients import Client
+from ..exceptions import LockError, LockLostError, Reason, lock_error
+from .hold import ReleaseOutcome
+from .inner_hold import InnerHold
+from .operation import Batch
+from .owners import Caller
+from .protocols import LossCallback
+
+# Adds the keys of a lock to a group. It returns False if the wait ends first.
+Algorithm: TypeAlias = Callable[["HoldGroup", Caller, WaitPolicy], Awaitable[bool]]
+
+
+class HoldGroup:
+    """A `Hold` of several keys, which ends with the first of them. Its attributes mean the same as in `KeyHold`.
+
+    Attributes:
+        key: The lock's name in messages.
+        holds: Its keys, until it is released.
+        release_failed: Its release has raised an error of the client.
+    """
+
+    on_lost: LossCallback | None = None
+    observation: Observation | None = None
+    release_outcome = ReleaseOutcome.RELEASED
+    acquired = open = reported = release_failed = False
+
+    def __init__(self, client: Client, key: str) -> None:
+        self.redis, self.key = client, key
+        self.holds: list[InnerHold] = []
+        self._lost: InnerHold | None = None
+        self._loss_callbacks: list[LossCallback] = []
+        self._tally = Tally(client)
+
+    async def acquire(self, algorithm: Algorithm, caller: Caller, wait: WaitPolicy) -> bool:
+        """Run the algorithm, once. If it gives up or fails, the group holds nothing."""
+        try:
+            if await algorithm(self, caller, wait):
+                for hold in self.holds:  # the algorithm does not watch the keys that it has re-entered
+                    if hold.remaining() == 0:
+                        raise hold.loss_error()
+                self.acquired = self.open = True
+                self._tally.acquired()
+            else:
+                self._tally.end("given_up")
+        finally:
+            if not self.acquired:
+                self.abandon()
+        return self.acquired
+
+    def add(self, hold: InnerHold) -> None:
+        """Become a user of a key."""
+        hold.users.add(weakref.ref(self, hold.users.discard))
+        self.holds.append(hold)
+
+    def remaining(self) -> float:
+        """See `Hold`."""
+        return min((hold.remaining() for hold in self.holds), default=0.0)
+
+    # ---- losses ----
+
+    def _lost_hold(self) -> InnerHold | None:
+        """A key knows of its expiry at once, but `key_ended` is called later, by the event loop."""
+        return self._lost or next((hold for hold in self.holds if hold.reason is not None), None)
+
+    @property
+    def reason(self) -> Reason | None:
+        """Why the hold was lost, or None."""
+        lost = self._lost_hold()
+        return None if lost is None else lost.reason
+
+    def loss_error(self) -> LockLostError:
+        """Create the error that says which key was lost and why, or only that the lock is not held."""
+        lost = self._lost_hold()
+        return (
+            lock_error(LockLostError, self.redis, self.key, "is not held")
+            if lost is None
+            else lost.loss_error()
+        )
+
+    def log_loss(self) -> None:
+        """Log the loss, unless the application knows of it already."""
+        if not self.reported:
+            self.reported = True
+            log.warning("%s", self.loss_error())
+
+    def add_loss_callback(self, callback: LossCallback) -> None:
+        """See `Hold`."""
+        self._loss_callbacks.append(callback)
+        self._run_loss_callbacks()
+
+    def key_ended(self, hold: InnerHold) -> None:
+        """See `KeyUser`. The other keys stay held until the release."""
+        if self.open:
+            self._tally.end()
+            self._record_loss([hold])
+            if self._lost is not None and self.on_lost is None:
+                self.log_loss()
+
+    def _record_loss(self, holds: list[InnerHold]) -> None:
+        for hold in holds:
+            if self._lost is None and hold.reason is not None:
+                self._lost = hold
+                self._tally.count("lost")
+                self._run_loss_callbacks()
+
+    def _run_loss_callbacks(self) -> None:
+        while self._lost is not None:
+            try:
+                callback = self._loss_callbacks.pop(0)  # atomic: the acquiring thread may be here too
+            except IndexError:
+                return
+            callback(self.loss_error())
+
+    # ---- the end ----
+
+    async def release(self) -> None:
+        """See `Hold`. Keys that another level of re-entry still uses stay held."""
+        was_held, holds, batch = self.remaining() > 0, self.holds, Batch()
+        if running_loop() is not self._tally.loop and any(hold.remaining() > 0 for hold in holds):
+            raise RuntimeError(f"lock {self.key!r} is held on another event loop")
+        if not self.open:
+            self.release_outcome = ReleaseOutcome.NOT_HELD
+            raise lock_error(LockError, self.redis, self.key, "is not held: it was released already")
+        self._record_loss(holds)
+        self.release_outcome = ReleaseOutcome.UNCONFIRMED  # if this call is cancelled
+        unused = self._leave()
+        try:
+            for hold in unused:
+                await hold.before_release()
+        finally:
+            for hold in unused:
+                hold.start_release(batch)
+        await batch.wait()
+        self._record_loss(unused)
+        for hold in unused:
+            await hold.after_release()
+        outcomes = {hold.release_outcome for hold in unused}
+        if not was_held or ReleaseOutcome.NOT_HELD in outcomes:
+            self.release_outcome = ReleaseOutcome.NOT_HELD
+            raise (
+                self.loss_error()
+                if self._lost
+                else lock_error(LockError, self.redis, self.key, "is not held")
+            )
+        if batch.errors:
+            self.release_failed = True
+            raise batch.errors[0]
+        if ReleaseOutcome.UNCONFIRMED not in outcomes:
+            self.release_outcome = ReleaseOutcome.RELEASED
+
+    def abandon(self) -> None:
+        """See `Hold`."""
+        for hold in self._leave():
+            hold.abandon()
+
+    def _leave(self) -> list[InnerHold]:
+        """Stop using the keys. Return those without another user, the last first, so that a waiter finds all free."""
+        self._tally.end("released" if self.open and self.remaining() > 0 else None)
+        holds, self.holds, self.open = self.holds, [], False
+        for hold in holds:
+            hold.users.discard(weakref.ref(self))
+        return [hold for hold in reversed(holds) if not hold.users]

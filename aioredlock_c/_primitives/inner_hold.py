@@ -1,0 +1,77 @@
+"""The hold of a key that is part of an RLock, a MultiLock or a ReadWriteLock."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from typing import TYPE_CHECKING, Protocol
+
+from .._session.session import Session
+from .hold import Failure, KeyHold
+from .mutex import Mutex
+from .operation import Batch
+from .protocols import Owner
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+CLEANUP_TIMEOUT = 1.0  # seconds to wait for a command whose failure does not concern the caller
+
+
+class KeyUser(Protocol):
+    """An acquisition that relies on an `InnerHold`."""
+
+    def key_ended(self, hold: InnerHold) -> None:
+        """Handle the end of the lease without a release."""
+
+
+class InnerHold(KeyHold):
+    """A hold that is neither counted nor logged: its users do that. Subclasses add state that goes with the key.
+
+    Attributes:
+        users: The acquisitions that share it, one for each level of re-entry. The last one releases it.
+    """
+
+    users: set[weakref.ref[KeyUser]]
+
+    @classmethod
+    def of(cls, mutex: Mutex, owner: Owner) -> Self:
+        """Create a hold that is not acquired yet."""
+        hold = cls(mutex.client, mutex.name, mutex.server_key, mutex.options, owner)
+        hold.internal_wait = hold.internal_hold = True
+        hold.users = set()
+        return hold
+
+    def log_loss(self) -> None:
+        """Leave the logging to the users."""
+
+    def parts(self) -> tuple[InnerHold, ...]:
+        """Return this hold and those that end with it."""
+        return (self,)
+
+    async def before_release(self) -> None:
+        """Detect a loss that the release itself would miss."""
+
+    def start_release(self, batch: Batch) -> None:
+        """End the hold now. `batch` receives the outcome."""
+        batch.start(self.release())
+
+    async def after_release(self) -> None:
+        """Wait briefly until the state that goes with the key is removed."""
+
+    def ended(self) -> None:
+        """Handle the end of the lease without a release."""
+        for reference in self.users.copy():
+            if (user := reference()) is not None:
+                user.key_ended(self)
+
+    def _on_event(
+        self,
+        session: Session,
+        cause: str,
+        error: Failure,
+        extension: asyncio.Future[tuple[str, Failure]] | None,
+    ) -> None:
+        super()._on_event(session, cause, error, extension)
+        if cause in ("lost", "closed"):
+            self.ended()

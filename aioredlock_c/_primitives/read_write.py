@@ -1,0 +1,205 @@
+"""The algorithm of ReadWriteLock. docs/wire-protocol.rst describes its keys.
+
+A reader holds a key of its own before it joins the set of readers, which it cannot do while a writer holds the
+writer's key. A writer holds that key before it reads the set, and waits for the key of every reader in it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import os
+import weakref
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from .._core import _fork_generation
+from .._keys import READERS, TURN, related_key
+from .._options import WaitPolicy
+from .._transport.clients import Client
+from .._transport.detect import effective_client, is_cluster
+from .._transport.queries import run_script
+from .._transport.redis_py import pool_or_client
+from .hold_group import HoldGroup
+from .inner_hold import InnerHold
+from .mutex import Mutex
+from .owners import Caller, Mode
+from .read_write_holds import ReaderHold, RelatedHold, WriterHold
+from .reader_scripts import DRAIN_READERS, SCRIPT_TIMEOUT
+from .reader_set import ReaderSet
+from .steps import BusyError, RestartError, Steps, run_steps
+from .turnstile import Turnstile
+
+HoldT = TypeVar("HoldT", bound=RelatedHold)
+
+READER_ID_BYTES = 16  # random and never reused, so a command that arrives late is harmless
+
+# What the readers of a loop share, for as long as there are any. By process, loop, pool and key.
+_reader_sets: weakref.WeakValueDictionary[tuple[int, int, int, str], ReaderSet] = (
+    weakref.WeakValueDictionary()
+)
+_turnstiles: weakref.WeakKeyDictionary[ReaderSet, Turnstile] = weakref.WeakKeyDictionary()
+
+
+def check_supported(client: Client, name: str) -> None:
+    """Raise ValueError if a ReadWriteLock cannot have this name."""
+    _key_for(client, name, READERS)
+
+
+def _key_for(client: Client, name: str, role: str) -> str:
+    """Return one of a ReadWriteLock's keys. Raises ValueError if a cluster has no such key in the name's slot."""
+    key = related_key(name, role, is_cluster(effective_client(client)))
+    if key is None:
+        raise ValueError(
+            f"name {name!r} has a '}}' but no hash tag, so the keys of a ReadWriteLock cannot share its cluster slot. "
+            "Remove the '}' or add a hash tag"
+        )
+    return key
+
+
+class ReadWrite:
+    """Both sides of one lock. `acquire_read` and `acquire_write` are each an `Algorithm`.
+
+    Args:
+        writer: The key that has the lock's name.
+        lease: The length of a lease in seconds.
+    """
+
+    def __init__(self, writer: Mutex, lease: float) -> None:
+        self._writer, self._lease = writer, lease
+        self._readers_key = _key_for(writer.client, writer.server_key, READERS)
+
+    async def acquire_read(self, group: HoldGroup, caller: Caller, wait: WaitPolicy) -> bool:
+        """Acquire or re-enter the read side."""
+        return await self._acquire("read", functools.partial(self._read, caller), group, caller, wait)
+
+    async def acquire_write(self, group: HoldGroup, caller: Caller, wait: WaitPolicy) -> bool:
+        """Acquire or re-enter the write side. Raises RuntimeError if the caller holds only the read side."""
+        if caller.holdings.find(self._writer, "read") and not caller.holdings.find(self._writer, "write"):
+            raise RuntimeError(
+                f"lock {self._writer.name!r}: cannot upgrade a read lock to a write lock, because it would wait "
+                "for itself (deadlock). Release the read lock first, or take the write lock from the start"
+            )
+        return await self._acquire("write", self._write, group, caller, wait)
+
+    async def _acquire(
+        self,
+        mode: Mode,
+        algorithm: Callable[[Steps], Awaitable[InnerHold]],
+        group: HoldGroup,
+        caller: Caller,
+        wait: WaitPolicy,
+    ) -> bool:
+        hold = caller.holdings.find(self._writer, mode) or await run_steps(algorithm, caller.owner, wait)
+        if hold is not None:
+            group.add(hold)
+            caller.holdings.add(self._writer, mode, hold)
+        return hold is not None
+
+    def _mutex(self, role: str) -> Mutex:
+        writer = self._writer
+        server_key = _key_for(writer.client, writer.server_key, role)
+        name = (
+            server_key
+            if writer.name == writer.server_key
+            else writer.name + server_key.removeprefix(writer.server_key)
+        )
+        return Mutex(writer.client, name, server_key, writer.options)
+
+    def _new_hold(self, kind: type[HoldT], role: str, steps: Steps) -> HoldT:
+        hold = kind.of(self._mutex(role), steps.owner)
+        hold.key = self._writer.name
+        return hold
+
+    # ---- writing ----
+
+    async def _write(self, steps: Steps) -> WriterHold:
+        hold = WriterHold.of(self._writer, steps.owner)
+        hold.turn = await steps.take(self._new_hold(RelatedHold, TURN, steps))
+        await steps.take(hold)
+        gone: list[str] = []
+        while readers := await self._drain(hold, gone, steps):
+            gone = await self._wait_for_some(readers, steps)
+        return hold
+
+    async def _drain(self, hold: WriterHold, gone: list[str], steps: Steps) -> list[str]:
+        """Remove the readers that have ended from the set, and return some of the others."""
+        keys, arguments = (hold.server_key, self._readers_key), (hold.uuid, *gone)
+        still_held, *readers = await steps.request(
+            hold, lambda: run_script(hold.redis, DRAIN_READERS, keys, arguments, SCRIPT_TIMEOUT)
+        )
+        if still_held != "1":
+            await steps.verify([hold])  # so that the engine does not hand the lost key to another task
+            raise RestartError
+        return readers
+
+    async def _wait_for_some(self, readers: list[str], steps: Steps) -> list[str]:
+        """Return at least one reader that has ended. To acquire a reader's key proves that."""
+        probes = await steps.try_each([self._mutex(f"{READERS}:{reader}") for reader in readers])
+        steps.release(probes)
+        if gone := [reader for reader, probe in zip(readers, probes, strict=True) if probe.acquired]:
+            return gone
+        steps.release([await steps.take(self._new_hold(RelatedHold, f"{READERS}:{readers[0]}", steps))])
+        return readers[:1]
+
+    # ---- reading ----
+
+    async def _read(self, caller: Caller, steps: Steps) -> ReaderHold:
+        readers = self._reader_set()
+        while (own_write := caller.holdings.find(self._writer, "write")) is not None:
+            if own_write.remaining() == 0:
+                raise own_write.loss_error()
+            if hold := await self._try_to_enter(readers, own_write, steps):
+                return hold
+            await steps.verify([own_write])
+            if own_write.remaining() > 0:
+                raise RestartError
+        if hold := await self._try_to_enter(readers, None, steps):
+            return hold
+        if steps.time_left() <= 0:
+            raise BusyError
+        turnstile, turn = (
+            _turnstiles.setdefault(readers, Turnstile()),
+            self._new_hold(RelatedHold, TURN, steps),
+        )
+        try:
+            await turnstile.wait(turn, steps)
+            return await self._try_to_enter(readers, None, steps) or await self._enter_behind_key(
+                readers, steps
+            )
+        finally:
+            turnstile.leave(turn)
+
+    async def _enter_behind_key(self, readers: ReaderSet, steps: Steps) -> ReaderHold:
+        """Wait for a holder of the writer's key that has no turn: a plain Lock, or a writer that has crashed."""
+        gate = await steps.take(InnerHold.of(self._writer, steps.owner))
+        hold = await self._try_to_enter(readers, gate, steps)
+        if hold is None:
+            await steps.verify([gate])
+            raise RestartError
+        steps.release([gate])
+        return hold
+
+    async def _try_to_enter(
+        self, readers: ReaderSet, own_write: InnerHold | None, steps: Steps
+    ) -> ReaderHold | None:
+        """Return None if there is a writer. `own_write` is the caller's hold of the writer's key, if any."""
+        reader_id = os.urandom(READER_ID_BYTES).hex()
+        hold = self._new_hold(ReaderHold, f"{READERS}:{reader_id}", steps)
+        hold.reader_id, hold.readers = reader_id, readers
+        await steps.take(hold)
+        own_uuid = None if own_write is None else own_write.uuid
+        entered = await steps.request(hold, lambda: hold.enter(own_uuid, self._lease))
+        steps.ensure_held()
+        # After a local hand-off the UUID belongs to the next writer, which may already have read the set.
+        if entered and (own_write is None or own_write.remaining() > 0):
+            return hold
+        steps.release([hold])
+        return None
+
+    def _reader_set(self) -> ReaderSet:
+        client, key = effective_client(self._writer.client), self._writer.server_key
+        identity = _fork_generation(), id(asyncio.get_running_loop()), id(pool_or_client(client)), key
+        return _reader_sets.get(identity) or _reader_sets.setdefault(
+            identity, ReaderSet(client, key, self._readers_key)
+        )

@@ -1,0 +1,112 @@
+"""The holds of a reader and of a writer: a key of the engine, and the state that goes with it."""
+
+from __future__ import annotations
+
+from .._compat import clock
+from .hold import REASON_DELETED
+from .inner_hold import CLEANUP_TIMEOUT, InnerHold
+from .operation import Batch
+from .reader_set import NO_UUID, ReaderSet, Request
+
+
+class RelatedHold(InnerHold):
+    """The hold of a key that is derived from a lock's name. Messages show that name."""
+
+    key: str = ""
+
+
+class WriterHold(InnerHold):
+    """The writer's key, and its turn. The turn only orders the waiters, so its loss does not end the hold."""
+
+    turn: InnerHold
+    _turn_release: Batch | None = None
+
+    def parts(self) -> tuple[InnerHold, ...]:
+        """See `InnerHold`."""
+        return self, self.turn
+
+    def start_release(self, batch: Batch) -> None:
+        """See `InnerHold`. The turn comes second, so that the next waiter finds the key free."""
+        super().start_release(batch)
+        self._turn_release = Batch()
+        self.turn.start_release(self._turn_release)
+
+    async def after_release(self) -> None:
+        """See `InnerHold`."""
+        if self._turn_release is not None:
+            await self._turn_release.wait(CLEANUP_TIMEOUT)
+
+    def abandon(self) -> None:
+        """See `Hold`."""
+        super().abandon()
+        self.turn.abandon()
+
+
+class ReaderHold(RelatedHold):
+    """A reader's own key, and its ID in the set of readers. The ID is removed only after the hold has ended."""
+
+    reader_id: str
+    readers: ReaderSet
+    _may_be_member = False
+    _leaving: Request | None = None
+
+    async def enter(self, own_uuid: str | None, lease: float) -> bool:
+        """Join the set of readers, unless somebody else holds the writer's key.
+
+        Args:
+            own_uuid: The token with which the caller holds the writer's key, if it does.
+            lease: The length of this hold's leases in seconds.
+        """
+        if self.session is None:  # it has ended
+            return False
+        self.readers.session, self._may_be_member = self.session, True
+        request = self.readers.submit(Request("ENTER", self.reader_id, own_uuid or NO_UUID))
+        await request.finished.wait()
+        if isinstance(request.outcome, Exception):
+            raise request.outcome
+        if request.outcome and self._may_be_member:
+            self.readers.watch(self.reader_id, self, lease)
+        else:
+            self._may_be_member = False
+        return self._may_be_member
+
+    def evict(self) -> None:
+        """See `Member`. A writer no longer waits for this reader, so the hold is lost."""
+        if self.remaining() > 0:
+            self._reason = REASON_DELETED
+            super().abandon()
+            self.ended()
+
+    def ended(self) -> None:
+        """See `InnerHold`."""
+        self._leave()
+        super().ended()
+
+    async def before_release(self) -> None:
+        """See `InnerHold`. The reply to LEAVE would prove nothing: a writer or a retry may have removed the ID."""
+        if self.remaining() > 0:
+            await clock.wait(self.readers.submit(Request("CHECK", self.reader_id)).finished, CLEANUP_TIMEOUT)
+
+    def start_release(self, batch: Batch) -> None:
+        """See `InnerHold`."""
+        super().start_release(batch)
+        self._leave()
+
+    async def after_release(self) -> None:
+        """See `InnerHold`."""
+        if self._leaving is not None and not self._leaving.finished.is_set():
+            await clock.wait(self._leaving.finished, CLEANUP_TIMEOUT)
+
+    def abandon(self) -> None:
+        """See `Hold`."""
+        super().abandon()
+        self.readers.call_on_loop(self._leave)
+
+    def _on_collected(self) -> None:
+        self.readers.call_on_loop(self._leave)
+        super()._on_collected()
+
+    def _leave(self) -> None:
+        if self._may_be_member:
+            self._may_be_member = False
+            self._leaving = self.readers.submit(Request("LEAVE", self.reader_id))

@@ -1,0 +1,46 @@
+"""The Lua scripts of ReadWriteLock. Both take the writer's key and the set of readers, so a proxy routes them alike.
+
+No script may judge a reader by a key outside KEYS. While a cluster slot migrates, that key can be on the other node.
+"""
+
+from __future__ import annotations
+
+from .._transport.queries import Script
+
+SCRIPT_TIMEOUT = 5.0  # seconds for a reply
+
+# ARGV has three elements for each request. The result has 1 for each reader that is then in the set, otherwise 0.
+UPDATE_READERS = Script("""\
+local writer_key, readers_key = KEYS[1], KEYS[2]
+local UUID_LENGTH = 36
+local writer = redis.call('GET', writer_key)
+-- Fail before anything is added if it could not be removed: without the permission, or with a key of another type.
+redis.call('SREM', readers_key, '')
+local results = {}
+for i = 1, #ARGV, 3 do
+  local verb, reader, own_uuid = ARGV[i], ARGV[i + 1], ARGV[i + 2]
+  local stays = false
+  if verb == 'CHECK' then
+    -- SISMEMBER would need one more permission.
+    stays = redis.call('SADD', readers_key, reader) == 0
+  elseif verb == 'ENTER' and (not writer or string.sub(writer, 1, UUID_LENGTH) == own_uuid) then
+    redis.call('SADD', readers_key, reader)
+    stays = true
+  end
+  if not stays then redis.call('SREM', readers_key, reader) end
+  results[#results + 1] = stays and 1 or 0
+end
+return results
+""")
+
+# ARGV is the writer's UUID, and then the readers whose keys it has seen free. The result is {0} if the writer has lost
+# its key, and otherwise 1 followed by some of the remaining readers.
+DRAIN_READERS = Script("""\
+local writer_key, readers_key, uuid = KEYS[1], KEYS[2], ARGV[1]
+local MAX_READERS = 100
+if string.sub(redis.call('GET', writer_key) or '', 1, #uuid) ~= uuid then return {0} end
+for i = 2, #ARGV do redis.call('SREM', readers_key, ARGV[i]) end
+local results = redis.call('SRANDMEMBER', readers_key, MAX_READERS)
+table.insert(results, 1, 1)
+return results
+""")

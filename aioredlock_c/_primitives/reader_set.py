@@ -1,0 +1,170 @@
+"""Keep the server's set of readers in step with the readers of one event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import math
+import weakref
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Literal, Protocol
+
+from .._compat import clock
+from .._compat.event_loop import start_task
+from .._core import _fork_generation
+from .._session.session import Session
+from .._transport.clients import Client
+from .._transport.errors import is_transient, with_message
+from .._transport.queries import run_script
+from .._transport.redis_py import errors_of
+from .reader_scripts import SCRIPT_TIMEOUT, UPDATE_READERS
+
+MAX_BATCH = 1000  # requests in one script
+CHECKS_PER_LEASE = 4  # more often than renewals
+LEAVE_RETRY_DELAY = 1.0  # seconds
+LEAVE_ATTEMPTS = 30  # afterwards the next writer removes the ID
+NO_UUID = "-"
+
+
+class Member(Protocol):
+    """A reader that has entered the set."""
+
+    def evict(self) -> None:
+        """Handle the news that the set no longer has it."""
+
+
+@dataclass
+class Request:
+    """A change or a check of one reader's membership.
+
+    Attributes:
+        own_uuid: The token with which the reader itself holds the writer's key.
+        outcome: Whether the reader is in the set, or the error; None until the reply.
+    """
+
+    verb: Literal["ENTER", "CHECK", "LEAVE"]
+    reader_id: str
+    own_uuid: str = NO_UUID
+    attempts: int = 0
+    outcome: bool | Exception | None = None
+    finished: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class ReaderSet:
+    """Sends the requests in order, with one script in flight for all that have accumulated.
+
+    Attributes:
+        session: That of the newest reader. Its shutdown waits for the requests.
+    """
+
+    session: Session
+
+    def __init__(self, client: Client, writer_key: str, readers_key: str) -> None:
+        self._client, self._keys = client, (writer_key, readers_key)
+        self._loop, self._generation = asyncio.get_running_loop(), _fork_generation()
+        self._queue: list[Request] = []
+        self._sender: asyncio.Task[None] | None = None
+        self._members: dict[str, tuple[weakref.ref[Member], float]] = {}  # with their leases in seconds
+        self._timer: clock.Timer | None = None
+        self._next_check = math.inf
+
+    def call_on_loop(self, callback: Callable[[], object]) -> None:
+        """Schedule a call from any thread or from a finalizer, unless the loop is gone."""
+        if self._is_usable():
+            self._loop.call_soon_threadsafe(callback)
+
+    def _is_usable(self) -> bool:
+        """A forked child must not remove its parent's readers (rule 8)."""
+        return self._generation == _fork_generation() and not self._loop.is_closed()
+
+    # ---- requests ----
+
+    def submit(self, request: Request) -> Request:
+        """Send a request soon, and return it."""
+        if request.verb == "LEAVE":
+            self._unwatch(request.reader_id)
+        if not self._is_usable():
+            request.finished.set()
+            return request
+        self._queue.append(request)
+        if self._sender is None:
+            self._start_sender()
+        return request
+
+    def _start_sender(self) -> None:
+        self._sender = start_task(self._loop, self._send_queue())
+        self._sender.add_done_callback(self._on_sender_done)
+        self.session.add_cleanup(self._sender)
+
+    async def _send_queue(self) -> None:
+        while batch := self._queue[:MAX_BATCH]:
+            arguments = [word for each in batch for word in (each.verb, each.reader_id, each.own_uuid)]
+            outcomes: list[bool | Exception]
+            try:
+                replies = await run_script(
+                    self._client, UPDATE_READERS, self._keys, arguments, SCRIPT_TIMEOUT
+                )
+                outcomes = [reply == "1" for reply, _ in zip(replies, batch, strict=True)]
+            except Exception as error:
+                outcomes = [with_message(error, f"lock {self._keys[0]!r}: {error}") for _ in batch]
+            del self._queue[: len(batch)]
+            for request, outcome in zip(batch, outcomes, strict=True):
+                self._finish(request, outcome)
+
+    def _on_sender_done(self, sender: asyncio.Task[None]) -> None:
+        self._sender = None
+        if sender.cancelled() and self.session._ended:
+            queue, self._queue = self._queue, []
+            for request in queue:
+                text = f"lock {self._keys[0]!r}: the connection was closed"
+                self._finish(request, errors_of(type(self._client)).ConnectionError(text))
+        elif self._queue:  # also if the application has cancelled all tasks: its readers are now leaving
+            self._start_sender()
+
+    def _finish(self, request: Request, outcome: bool | Exception) -> None:
+        request.outcome = outcome
+        request.attempts += 1
+        request.finished.set()
+        if request.verb == "CHECK" and outcome is False and request.reader_id in self._members:
+            reference, _ = self._members[request.reader_id]
+            if (member := reference()) is not None:
+                member.evict()
+        elif request.verb == "LEAVE" and isinstance(outcome, Exception) and is_transient(outcome):
+            clock.Timer(self._loop, LEAVE_RETRY_DELAY, functools.partial(self._retry, request))
+
+    def _retry(self, request: Request) -> None:
+        if request.attempts < LEAVE_ATTEMPTS and not self.session._ended:
+            self.submit(request)
+
+    # ---- periodic checks ----
+
+    def watch(self, reader_id: str, member: Member, lease: float) -> None:
+        """Check that a reader is still in the set, until it leaves. `lease` is in seconds."""
+        self._members[reader_id] = weakref.ref(member), lease
+        self._schedule_check(lease)
+
+    def _unwatch(self, reader_id: str) -> None:
+        self._members.pop(reader_id, None)
+        if not self._members and self._is_usable():
+            self._cancel_check()
+
+    def _schedule_check(self, lease: float) -> None:
+        delay = lease / CHECKS_PER_LEASE
+        if clock.monotonic() + delay < self._next_check:
+            self._cancel_check()
+            self._next_check = clock.monotonic() + delay
+            self._timer = clock.Timer(self._loop, delay, self._check_all)
+
+    def _cancel_check(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._next_check = None, math.inf
+
+    def _check_all(self) -> None:
+        self._cancel_check()
+        pending = {request.reader_id for request in self._queue}
+        for reader_id, (_, lease) in self._members.items():
+            self._schedule_check(lease)
+            if reader_id not in pending:
+                self.submit(Request("CHECK", reader_id))

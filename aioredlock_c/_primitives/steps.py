@@ -1,0 +1,176 @@
+"""Run an acquisition of several steps under one timeout, and undo it if it does not complete."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import TypeVar
+
+from .._compat import clock
+from .._compat.event_loop import jitter, timeout
+from .._core import _skip
+from .._options import ONE_ATTEMPT, WaitLimit, WaitPolicy, wait_policy
+from .._transport.errors import is_transient, names_of
+from .._transport.redis_py import errors_of
+from ..exceptions import LockError
+from .inner_hold import CLEANUP_TIMEOUT, InnerHold
+from .mutex import Mutex
+from .operation import Batch
+from .protocols import Owner
+
+T = TypeVar("T")
+HoldT = TypeVar("HoldT", bound=InnerHold)
+
+MIN_WAIT = 0.001  # seconds; no time at all would mean one attempt, with the client's whole reply timeout
+MIN_REPLY_TIME = 1.0  # seconds that a reply may take even if the timeout ends sooner
+FIRST_STEP_RETRY = 0.02  # seconds after a failed step; it doubles with each failure
+MAX_STEP_RETRY = 0.4  # seconds
+
+
+class BusyError(Exception):
+    """Somebody else held a key until the wait ended."""
+
+
+class RestartError(Exception):
+    """A key was lost before the acquisition was complete."""
+
+
+async def run_steps(algorithm: Callable[[Steps], Awaitable[T]], owner: Owner, wait: WaitPolicy) -> T | None:
+    """Return the result of `algorithm`, or None if the wait ends first. It starts again if it loses a key."""
+    steps = Steps(owner, wait)
+    while True:
+        try:
+            result = await algorithm(steps)
+            steps.ensure_held()
+        except BusyError:
+            await steps.release_all()
+            return None
+        except RestartError:
+            await steps.release_all()
+            if steps.time_left() <= 0:
+                return None
+        except BaseException:
+            steps.abandon_all()
+            raise
+        else:
+            return result
+
+
+class Steps:
+    """The keys that an acquisition has taken so far, and the time that it has left."""
+
+    def __init__(self, owner: Owner, wait: WaitPolicy) -> None:
+        self.owner, self._wait = owner, wait
+        self._deadline = _skip(0) + wait.timeout  # by the clock of leases, which testing.server() advances
+        self._held: dict[InnerHold, None] = {}  # an ordered set
+        self._releases = Batch()
+        self._server_has_replied = False
+
+    def time_left(self) -> float:
+        """Return the seconds until the wait ends; zero or less for a single attempt."""
+        return self._deadline - _skip(0)
+
+    def _reply_timeout(self) -> float | None:
+        return max(self.time_left(), MIN_REPLY_TIME) if self._wait.limit is WaitLimit.TIMEOUT else None
+
+    # ---- taking keys ----
+
+    async def wait_for(self, hold: InnerHold) -> None:
+        """Acquire a hold that the caller will release itself. Raises BusyError, or the client's error."""
+        limited = self._wait.limit is WaitLimit.TIMEOUT
+        wait = wait_policy(True, max(self.time_left(), MIN_WAIT)) if limited else self._wait
+        try:
+            await hold.acquire(wait)
+        except Exception as error:
+            # If earlier steps have used up the time, a missing reply says nothing about the server.
+            used_up = self._server_has_replied and wait.timeout < min(MIN_REPLY_TIME, self._wait.timeout / 2)
+            if not (used_up and "TimeoutError" in names_of(error)):
+                raise
+        if not hold.acquired:
+            raise BusyError
+        self._server_has_replied = True
+
+    async def take(self, hold: HoldT) -> HoldT:
+        """Like `wait_for`, for a hold that is released if the acquisition does not complete."""
+        self._held[hold] = None
+        await self.wait_for(hold)
+        return hold
+
+    async def try_each(self, mutexes: Sequence[Mutex]) -> list[InnerHold]:
+        """Try all keys in one round trip. Each resulting hold is not `acquired` after a refusal or an error."""
+        holds = [InnerHold.of(mutex, self.owner) for mutex in mutexes]
+        attempts, batch = [hold.acquire(ONE_ATTEMPT) for hold in holds], Batch()
+        try:
+            for attempt in attempts:
+                batch.start(attempt)
+            await batch.wait(self._reply_timeout())
+        finally:
+            for attempt in attempts:
+                attempt.close()
+            self._held.update(dict.fromkeys(hold for hold in holds if hold.acquired))
+        return holds
+
+    # ---- checking them ----
+
+    def ensure_held(self) -> None:
+        """Raise RestartError if a key was lost, or the client's ConnectionError if `aclose()` has released it."""
+        for hold in self._held:
+            if hold.remaining() == 0:
+                if hold.reason is not None:
+                    raise RestartError
+                raise errors_of(type(hold.redis)).ConnectionError(
+                    f"lock {hold.key!r}: the connection was closed"
+                )
+
+    async def verify(self, holds: Sequence[InnerHold]) -> None:
+        """Ask the server whether the keys are still ours. Raises like `request`."""
+
+        async def verify_all() -> None:
+            for outcome in await asyncio.gather(*(hold.verify() for hold in holds), return_exceptions=True):
+                if isinstance(outcome, BaseException) and not isinstance(outcome, LockError):
+                    raise outcome
+
+        await self.request(holds[0], verify_all)
+        self.ensure_held()
+
+    async def request(self, hold: InnerHold, send: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a request about `hold` through an outage. Raises like `ensure_held`, or the client's error."""
+        delay = FIRST_STEP_RETRY
+        while True:
+            self.ensure_held()
+            try:
+                async with timeout(self._reply_timeout()):
+                    return await send()
+            except asyncio.TimeoutError:
+                text = f"lock {hold.key!r}: the server did not answer in time"
+                raise errors_of(type(hold.redis)).TimeoutError(text) from None
+            except Exception as error:
+                if not is_transient(error):
+                    raise
+                await clock.sleep(max(min(jitter.uniform(delay / 2, delay), self.time_left()), 0))
+                if self.time_left() <= 0:
+                    raise
+            delay = min(delay * 2, MAX_STEP_RETRY)
+
+    # ---- giving them back ----
+
+    def release(self, holds: Iterable[InnerHold]) -> None:
+        """Begin to release holds that are no longer needed."""
+        for hold in holds:
+            self._held.pop(hold, None)
+            if hold.open:
+                hold.start_release(self._releases)
+
+    async def release_all(self) -> None:
+        """Release every key, the newest first, and wait briefly for the server."""
+        holds = list(reversed(self._held))
+        self.release(holds)
+        await self._releases.wait(CLEANUP_TIMEOUT)
+        for hold in holds:
+            await hold.after_release()
+        self._releases = Batch()
+
+    def abandon_all(self) -> None:
+        """Release every key without waiting."""
+        for hold in reversed(self._held):
+            hold.abandon()

@@ -1,0 +1,46 @@
+"""Let all waiting readers of an event loop use the turn that the first of them gets."""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import dataclass
+
+from .inner_hold import InnerHold
+from .steps import Steps
+
+
+class _InvitedError(Exception):
+    """Ends the wait of a reader that shares the turn of another."""
+
+
+@dataclass
+class _Turn:
+    hold: InnerHold
+    readers: int
+
+
+class Turnstile:
+    """Each reader waits in the engine by itself, which therefore handles its timeout, outages and `aclose()`."""
+
+    def __init__(self) -> None:
+        self._turns: dict[InnerHold, _Turn | None] = {}  # by each reader's own hold; None while it waits
+
+    async def wait(self, own: InnerHold, steps: Steps) -> None:
+        """Wait until this reader or another has the turn. Call `leave` afterwards, even if this raises."""
+        self._turns[own] = None
+        with contextlib.suppress(_InvitedError):
+            await steps.wait_for(own)
+            own.disown()  # the last of the readers releases it
+            invited = [other for other in self._turns if other.waiting]
+            turn = _Turn(own, readers=1 + len(invited))
+            self._turns.update(dict.fromkeys([own, *invited], turn))
+            for other in invited:
+                other.fail_acquire(_InvitedError())
+
+    def leave(self, own: InnerHold) -> None:
+        """Give up this reader's share of the turn."""
+        turn = self._turns.pop(own, None)
+        if turn is not None:
+            turn.readers -= 1
+            if turn.readers == 0:
+                turn.hold.abandon()

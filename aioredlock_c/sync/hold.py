@@ -1,0 +1,62 @@
+"""One acquisition of a synchronous RLock, MultiLock or ReadWriteLock."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from .._api import holding
+from .._api.reentrant_base import HoldBase
+from .._api.sync_base import THREAD_RUNNER, release_hold, run_inline
+from .._arguments import LockName
+from .._core import SignalGuard
+from .._portal.thread import submit
+from ..exceptions import LockError
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class Hold(HoldBase, SignalGuard):
+    """One acquisition of an RLock, a MultiLock or a ReadWriteLock, as `acquire()` and `with` return it.
+
+    Any thread may release it. `with hold:` releases it at the end of the block.
+    """
+
+    __module__ = "aioredlock_c.sync"
+    _arl_progress = object
+
+    def fence(self, name: LockName | None = None) -> int:
+        """Return a fencing token greater than every token issued earlier for a key. It costs one round trip.
+
+        Args:
+            name: The key. It is required if a MultiLock has several.
+
+        Raises:
+            LockLostError: The lock is not held.
+            ValueError: `name` is missing or not one of the lock's names, or this is a read lock.
+            RedisError: The server is unavailable or returned an error.
+        """
+        return run_inline(self._arl_fence(name, THREAD_RUNNER))
+
+    # ---- called by SignalGuard ----
+
+    def _arl_enter(self, progress: object) -> Self:
+        self.ensure_held()
+        return self
+
+    def _arl_release(self, progress: object) -> None:
+        release_hold(self._arl_group)
+
+    def _arl_exit(self, progress: object, raised: object) -> None:
+        group = self._arl_group
+        try:
+            release_hold(group)
+        except Exception as error:
+            if not isinstance(error, LockError) and not group.release_failed:
+                raise  # it may come from a signal handler
+            holding.handle_exit_error(group, self._arl_options, error, raised)
+
+    def _arl_recover_release(self, progress: object) -> None:
+        submit(self._arl_group.abandon)
+
+    _arl_recover_acquire = _arl_recover_exit = _arl_recover_release
