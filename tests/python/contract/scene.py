@@ -1,0 +1,224 @@
+"""What every test starts with: one subject, a fresh name, and a second client to compete with it."""
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import time
+import traceback
+import uuid
+
+import pytest
+import redis
+import redis.asyncio
+from support.client_kinds import close
+from support.exclusion import assert_exclusive
+from support.servers import HOST
+
+from aioredlock_c import LockLostError, LockNotAcquiredError, aclose, stats
+from contract.holder import TIMEOUT, Holder, finished, start_block
+from contract.subjects import KINDS, SELECTED
+
+SHORT_LEASE = 2  # seconds; only for tests that are marked `wall_clock`
+
+
+async def until(predicate, describe=lambda: "the condition did not become true"):
+    """Poll less and less often, since many scenes may wait at once."""
+    deadline, delay = time.monotonic() + TIMEOUT, 0.001
+    while not predicate():
+        assert time.monotonic() < deadline, describe()
+        await asyncio.sleep(delay)
+        delay = min(delay * 1.5, 0.1)
+
+
+class Scene:
+    """An async context manager, which fails if anything is left on the server at its end.
+
+    It holds all permits of a semaphore but one. So one holder of any subject excludes the subject's rivals.
+
+    Args:
+        servers: All that store keys. Clients connect to the first one.
+        connect: Creates a client instead, from the module `redis` or `redis.asyncio`.
+
+    Attributes:
+        client: The subject's client.
+        other: The asyncio client of its rivals. It has its own connection, as another process would.
+    """
+
+    def __init__(self, subject, *servers, connect=None):
+        self.subject, self.servers, self.name = subject, servers, f"nightly-{uuid.uuid4().hex[:12]}"
+        self.port, self.admin = servers[0].port, servers[0].admin()
+        self._connect = connect or (lambda module, port=self.port, **more: module.Redis(HOST, port, **more))
+        self._clients, self._holders, self._spare_permits, self._spare_keys = [], [], [], []
+
+    async def __aenter__(self):
+        self.client, self.other = self.new_client(), self.new_client(threaded=False)
+        if self.subject.limit > 1:
+            semaphore = KINDS[self.subject.kind].create(self.new_client(threaded=False), self.name)
+            self._spare_permits = [await semaphore.acquire(TIMEOUT) for _ in range(self.subject.limit - 1)]
+            self._spare_keys = self.keys()
+            assert len(self._spare_keys) == self.subject.limit - 1
+        return self
+
+    async def __aexit__(self, kind, error, trace):
+        try:
+            if error is None:
+                await self.release_spare_permits()
+                await self.assert_clean()
+        finally:
+            for holder in self._holders:
+                holder.may_leave.set()
+            for client in self._clients:
+                if inspect.iscoroutinefunction(client.execute_command):
+                    await aclose(client)
+                await close(client)
+
+    async def release_spare_permits(self):
+        while self._spare_permits:
+            await self._spare_permits.pop().release()
+        self._spare_keys = []
+
+    def new_client(self, threaded=None, **options):
+        threaded = self.subject.threaded if threaded is None else threaded
+        self._clients.append(self._connect(redis if threaded else redis.asyncio, **options))
+        return self._clients[-1]
+
+    # ---- actions ----
+
+    def lock(self, **options):
+        return self.subject.create(self.client, self.name, **options)
+
+    def holder(self, **options):
+        self._holders.append(Holder(self.subject, self.lock(**options)))
+        return self._holders[-1]
+
+    def rival(self, subject=None, **options):
+        subject = subject or self.subject.rivals[0]
+        self._holders.append(Holder(subject, subject.create(self.other, self.name, **options)))
+        return self._holders[-1]
+
+    async def lock_once(self, **options):
+        await finished(start_block(self.subject, self.lock(**options)))
+
+    async def leave_after_loss(self, holder):
+        """Redisson does not raise at the end of its block, since aioredlock-py does not."""
+        with contextlib.nullcontext() if self.subject.kind == "redisson" else pytest.raises(LockLostError):
+            await holder.leave()
+
+    # ---- observations ----
+
+    def keys(self):
+        """Return the keys that stand for a holder or a waiter, without those of the spare permits."""
+        return sorted(
+            key
+            for server in self.servers
+            for key in server.admin().keys(f"*{self.name}*")
+            if key not in self._spare_keys and not self._may_stay(server.admin(), key)
+        )
+
+    def _may_stay(self, admin, key):
+        """Heartbeats, fencing tokens and a large semaphore's bookkeeping exclude nobody, but must expire."""
+        harmless = (
+            (self.subject.kind == "large_semaphore" and ":permit-" not in key)
+            or key.endswith(":arl-fence")
+            or (":arl-queue" in key and admin.type(key) != "list")
+        )
+        return harmless and admin.pttl(key) != -1
+
+    def counts(self, *names):
+        counts = stats(self.client)
+        return tuple(counts[name] for name in names)
+
+    async def queued(self, waiter, client=None):
+        """Wait until a holder that cannot enter is in a queue on the server."""
+        client = client or self.client
+        await until(lambda: stats(client)["queued_now"] or waiter.has_entered or waiter.block.done())
+        assert_exclusive(not waiter.has_entered, f"{self.subject}: a waiter has entered")
+        assert not waiter.block.done(), waiter.block
+
+    async def assert_held(self):
+        for rival in self.subject.rivals:
+            with contextlib.suppress(LockNotAcquiredError):
+                await self.rival(rival, blocking_timeout=0).leave()
+                assert_exclusive(False, f"{self.subject} did not exclude {rival.kind}")
+
+    async def assert_clean(self):
+        await until(lambda: not self.keys(), lambda: f"left on the server: {self.keys()}")
+        gauges = functools.partial(self.counts, "waiting_now", "held_now")
+        await until(lambda: gauges() == (0, 0), lambda: f"still waiting and held: {gauges()}")
+
+    async def assert_free(self):
+        await self.assert_clean()  # first, because a writer cleans up after readers
+        await self.rival().leave()
+
+    async def assert_takes_turns(self):
+        """Check that the subject and each rival refuse, wait for and wake each other."""
+        for kind in self.subject.rivals:
+            rival = await self.rival(kind).entered()
+            with pytest.raises(LockNotAcquiredError):
+                await self.lock_once(blocking_timeout=0)
+            holder = self.holder()
+            await self.queued(holder)
+            await rival.leave()
+            await holder.entered()
+            await self.assert_held()
+            rival = self.rival(kind)
+            await self.queued(rival, self.other)
+            await holder.leave()
+            await rival.leave()
+
+
+@contextlib.asynccontextmanager
+async def all_scenes(*servers, subjects=SELECTED, **options):
+    async with contextlib.AsyncExitStack() as stack:
+        yield [await stack.enter_async_context(Scene(each, *servers, **options)) for each in subjects]
+
+
+async def concurrently(check, scenes):
+    """Return the results of `check(scene)` for all scenes, or fail with the traceback of each subject that fails."""
+    results = await asyncio.gather(*map(check, scenes), return_exceptions=True)
+    failures = [
+        f"---- {scene.subject} ----\n{''.join(traceback.format_exception(result))}"
+        for scene, result in zip(scenes, results, strict=True)
+        if isinstance(result, BaseException)
+    ]
+    if failures:
+        pytest.fail("\n".join(failures), pytrace=False)
+    return results
+
+
+def _as_test(check, main, run):
+    """Return a test that runs `main`. It requests the fixtures of `main`, and those of `check` after the scene."""
+
+    @functools.wraps(check)
+    def test(**fixtures):
+        run(main(**fixtures))
+
+    names = [*inspect.signature(main).parameters][:-1] + [*inspect.signature(check).parameters][1:]
+    test.__signature__ = inspect.Signature(
+        [inspect.Parameter(n, inspect.Parameter.KEYWORD_ONLY) for n in names]
+    )
+    return test
+
+
+def for_each(subjects=SELECTED, run=asyncio.run):
+    """Turn `async def test(scene, ...)` into one test for each subject."""
+
+    def decorate(check):
+        async def main(subject, store, **fixtures):
+            async with Scene(subject, store) as scene:
+                await check(scene, **fixtures)
+
+        return pytest.mark.parametrize("subject", subjects, ids=str)(_as_test(check, main, run))
+
+    return decorate
+
+
+def for_all_at_once(check):
+    """Turn `async def test(scene, ...)` into one test of all subjects, which then share the time spent waiting."""
+
+    async def main(store, **fixtures):
+        async with all_scenes(store) as scenes:
+            await concurrently(functools.partial(check, **fixtures), scenes)
+
+    return _as_test(check, main, asyncio.run)

@@ -1,0 +1,106 @@
+"""TLS, Sentinel, Cluster, restricted users and key prefixes."""
+
+import asyncio
+import re
+from pathlib import Path
+
+import pytest
+from support import tls
+from support.clusters import call, running_cluster
+from support.servers import HOST, running_server, start_server
+
+from contract.scene import Scene, all_scenes, concurrently
+
+DOCS = Path(__file__).parents[3] / "docs"
+CREDENTIALS = {"username": "locks", "password": "password"}
+
+
+def check_all(*servers, connect, check=Scene.assert_takes_turns):
+    async def main():
+        async with all_scenes(*servers, connect=connect) as scenes:
+            await concurrently(check, scenes)
+
+    asyncio.run(main())
+
+
+def create_documented_user(server, cluster):
+    """Run the ACL commands of the docs. Those for a cluster start where the user is created a second time."""
+    lines = re.findall(r"^ +(ACL SETUSER locks .*)", (DOCS / "waiting.rst").read_text(), re.MULTILINE)
+    _, second = (index for index, line in enumerate(lines) if "-@all" in line)
+    for line in lines[second:] if cluster else lines[:second]:
+        call(server, *line.split())
+    call(server, "ACL SETUSER", "locks", "~redisson:nightly*", "~{redisson:nightly*")
+
+
+def assert_nothing_denied(server):
+    """A fallback could hide a missing permission. redis-py sends CLIENT subcommands and ignores their errors."""
+    denied = {entry["object"] for entry in server.admin().acl_log(128)}
+    assert not {name for name in denied if not name.startswith("client")}
+
+
+def test_documented_acl_permissions(server_kind):
+    with running_server(server_kind) as server:
+        create_documented_user(server, cluster=False)
+        check_all(server, connect=lambda module: module.Redis(HOST, server.port, **CREDENTIALS))
+        assert_nothing_denied(server)
+
+
+def test_cluster_with_documented_acl_permissions(any_server):
+    if any_server.kind == "redis6":
+        pytest.skip("queues on a cluster need Redis 7")
+    with running_cluster(any_server.kind) as cluster:
+        for node in cluster.servers:
+            call(node, "CONFIG SET", "cluster-node-timeout", 60_000)  # no failover on a busy machine
+            create_documented_user(node, cluster=True)
+        port = cluster.primaries[0].port
+        check_all(*cluster.primaries, connect=lambda module: module.RedisCluster(HOST, port, **CREDENTIALS))
+        for node in cluster.primaries:
+            assert_nothing_denied(node)
+
+
+def test_sentinel(any_server):
+    with running_server(any_server.kind) as server:
+        config = f"sentinel monitor main {HOST} {server.port} 1\n"
+        sentinel = start_server(server.kind, "--sentinel", config=config)
+        try:
+            check_all(
+                server, connect=lambda module: module.Sentinel([(HOST, sentinel.port)]).master_for("main")
+            )
+        finally:
+            sentinel.stop()
+
+
+def test_tls(store, tmp_path, monkeypatch):
+    proxy, authority = tls.relay(HOST, store.port, tmp_path)
+    monkeypatch.setenv(
+        "SSL_CERT_FILE", str(authority)
+    )  # else each connection parses the system's certificates
+    options = {"ssl": True, "ssl_ca_certs": str(authority), "ssl_check_hostname": True}
+    with proxy:
+        check_all(store, connect=lambda module: module.Redis(tls.NAME, proxy.port, **options))
+
+
+def test_client_that_decodes_responses(store):
+    check_all(store, connect=lambda module: module.Redis(HOST, store.port, decode_responses=True, protocol=2))
+
+
+def test_client_that_prefixes_keys(any_server):
+    def connect(module):
+        class Prefixing(module.Redis):
+            def execute_command(self, verb, *words, **options):
+                words = list(words)
+                places = range(2, 2 + int(words[1])) if verb.startswith("EVAL") else []
+                for index in [0] if verb in ("SET", "GET", "EXISTS", "PTTL") else places:
+                    words[index] = b"shop:" + self.get_encoder().encode(words[index])
+                return super().execute_command(verb, *words, **options)
+
+        return Prefixing(HOST, server.port, **CREDENTIALS)
+
+    with running_server(any_server.kind) as server:
+        # The server denies every key that has no prefix, or has it twice.
+        call(
+            server,
+            *"ACL SETUSER locks on >password +@all ~shop:nightly* ~shop:redisson:* allchannels".split(),
+        )
+        check_all(server, connect=connect)
+        assert_nothing_denied(server)
