@@ -1,8 +1,9 @@
-"""Make `inspect` and `unittest.mock` see the lock classes as they are documented."""
+"""Make `inspect` and `unittest.mock` see lock classes and decorated functions as they are documented."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import inspect
 import sys
 from collections.abc import Callable
@@ -33,3 +34,23 @@ def hide_var_keywords(function: FunctionT) -> FunctionT:
     visible = [each for each in signature.parameters.values() if each.kind is not each.VAR_KEYWORD]
     function.__signature__ = signature.replace(parameters=visible)  # type: ignore[attr-defined]
     return function
+
+
+def signature_of(function: Callable[..., object]) -> inspect.Signature:
+    """Return a signature, even if its annotations use names that are not defined yet."""
+    if sys.version_info >= (3, 14):
+        import annotationlib  # `inspect` has loaded it
+
+        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    return inspect.signature(function)
+
+
+def wraps_with_signature(function: Callable[..., object]) -> Callable[[FunctionT], FunctionT]:
+    """Like `functools.wraps`, but also for `inspect.getfullargspec`, with which Celery checks a task's arguments."""
+
+    def decorate(wrapper: FunctionT) -> FunctionT:
+        functools.update_wrapper(wrapper, function)
+        wrapper.__signature__ = signature_of(function)  # type: ignore[attr-defined]
+        return wrapper
+
+    return decorate

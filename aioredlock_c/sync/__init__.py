@@ -9,6 +9,7 @@ One daemon thread per process acquires, renews and releases the locks of all thr
 """
 
 from ..exceptions import LockError, LockLostError, LockNotAcquiredError, LockNotOwnedError
+from .decorator import locked
 from .hold import Hold
 from .lock import Lock
 from .reentrant import MultiLock, ReadWriteLock, RLock
@@ -25,4 +26,5 @@ __all__ = [
     "RLock",
     "ReadWriteLock",
     "Semaphore",
+    "locked",
 ]

@@ -183,7 +183,7 @@ FLOORS = [
     {"_cli"},
     {"__init__", "sync"},
     {"watching"},
-    {"reentrant", "semaphore"},
+    {"decorator", "reentrant", "semaphore"},
     {"base", "hold", "lock", "redisson"},
     {"_api"},
     {"_portal"},

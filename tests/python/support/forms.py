@@ -22,6 +22,7 @@ class Form:
         module = aioredlock_c.sync if threaded else aioredlock_c
         self.Lock, self.Semaphore = module.Lock, module.Semaphore
         self.RLock, self.MultiLock, self.ReadWriteLock = module.RLock, module.MultiLock, module.ReadWriteLock
+        self.locked = module.locked
         self.admin = redis.Redis(port=server.port)
         self._clients = []
 
