@@ -1,0 +1,136 @@
+"""What both forms of `locked` share: everything except the `with` statement."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Iterator, Mapping
+from typing import Generic, NoReturn, TypeAlias, TypedDict, TypeVar
+
+from .._arguments import LockName, Seconds
+from .._compat.introspection import signature_of
+from .._transport.relay import Relay
+from .key_template import KeyTemplate
+
+LockT = TypeVar("LockT")
+Key: TypeAlias = str | Callable[..., LockName]
+
+
+class CommonOptions(TypedDict, total=False):
+    """The keyword arguments that both forms of Lock have."""
+
+    timeout: Seconds | None
+    sleep: Seconds
+    blocking: bool
+    blocking_timeout: Seconds | None
+    thread_local: bool
+    raise_on_release_error: bool
+    lease: Seconds | None
+    renew: bool | None
+    yield_to_pollers: bool
+
+
+class LockFactory(Generic[LockT]):
+    """The validated arguments of `locked`. Raises TypeError or ValueError."""
+
+    def __init__(
+        self,
+        lock_class: Callable[..., LockT],
+        redis: object,
+        key: Key,
+        skip: bool,
+        options: Mapping[str, object],
+    ) -> None:
+        if not isinstance(skip, bool):
+            raise TypeError(f"skip must be True or False, not {type(skip).__name__}")
+        if skip and options.get("blocking_timeout") is None:
+            if options.get("blocking"):
+                raise ValueError("skip=True with blocking=True would never skip: set blocking_timeout")
+            options = {**options, "blocking": False}
+        if callable(key):
+            _require_plain("key", key)
+        elif not isinstance(key, str):
+            raise TypeError(f"key must be a format string or a function, not {type(key).__name__}")
+        self._key, self._new_lock = key, functools.partial(lock_class, **options)
+
+        self._get_client: Callable[[], object]
+        if callable(redis) and not hasattr(redis, "execute_command"):  # a mock of a client is callable too
+            _require_plain("redis", redis)
+            self._get_client, sample_client = redis, Relay(_never_sent)
+            self._new_lock(sample_client, "validation")
+        else:
+            self._get_client = lambda: redis
+            self._new_lock(redis, "validation")
+
+    def for_function(self, function: Callable[..., object], *, threaded: bool) -> Callable[..., LockT]:
+        """Return a callable that takes the arguments of `function`, and creates the lock for that call.
+
+        Raises:
+            TypeError: This form of `locked` cannot decorate the function.
+            ValueError: The key does not fit the function's parameters.
+        """
+        _check_decoratable(function, threaded)
+        key = self._key
+        name_for = (
+            KeyTemplate(key, signature_of(function), _name_of(function)) if isinstance(key, str) else key
+        )
+        return lambda *args, **kwargs: self._new_lock(self._get_client(), name_for(*args, **kwargs))
+
+
+def wrong_form_error(function: object, *, threaded: bool) -> TypeError:
+    """Create the error for a function that needs the other form of `locked`."""
+    if threaded:
+        text = "is `async def` or returns a coroutine, which would run after the release: use aioredlock_c.locked"
+    else:
+        text = "is not `async def`: use aioredlock_c.sync.locked"
+    return TypeError(f"{_name_of(function)} {text}")
+
+
+async def _never_sent(*command: object) -> NoReturn:
+    raise AssertionError("a lock that only validates options was acquired")
+
+
+def _name_of(function: object) -> str:
+    return getattr(function, "__qualname__", type(function).__name__)
+
+
+def _implementations(function: Callable[..., object]) -> Iterator[object]:
+    """Yield what a call runs, for the predicates of `inspect`, which do not look into callable objects."""
+    yield function
+    yield type(function).__call__
+
+
+def _is_async(function: Callable[..., object]) -> bool:
+    return any(map(inspect.iscoroutinefunction, _implementations(function)))
+
+
+def _is_generator(function: Callable[..., object]) -> bool:
+    return any(
+        inspect.isgeneratorfunction(each) or inspect.isasyncgenfunction(each)
+        for each in _implementations(function)
+    )
+
+
+def _require_plain(argument: str, function: Callable[..., object]) -> None:
+    if _is_async(function) or _is_generator(function):
+        raise TypeError(
+            f"{argument} must be a plain function that returns its result, without `async` or `yield`"
+        )
+
+
+def _check_decoratable(function: Callable[..., object], threaded: bool) -> None:
+    is_celery_task = hasattr(function, "apply_async")  # its worker would run the function without the lock
+    if is_celery_task or isinstance(function, (classmethod, staticmethod, type)) or not callable(function):
+        raise TypeError(
+            f"locked decorates a function, not a {type(function).__name__} object: "
+            "put @locked directly above the `def`, below other decorators"
+        )
+    innermost = inspect.unwrap(function)
+    if _is_generator(function) or _is_generator(innermost):
+        raise TypeError(
+            f"{_name_of(function)} is a generator function, whose body would run after the release: "
+            "use a Lock inside it"
+        )
+    # A plain wrapper of an `async def` may return the coroutine or run it, so both forms accept it.
+    if _is_async(function) if threaded else not (_is_async(function) or _is_async(innermost)):
+        raise wrong_form_error(function, threaded=threaded)

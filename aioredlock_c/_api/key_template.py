@@ -1,0 +1,96 @@
+"""Build the name of a lock from a format string and the arguments of a call."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import string
+from collections import deque
+from collections.abc import Iterable, Iterator
+
+from .. import _arguments
+
+_FORMATTER = string.Formatter()
+_MEMORY_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]{6,}")
+
+
+class KeyTemplate:
+    """A format string over a function's parameters. Call it with the function's arguments.
+
+    Raises:
+        ValueError: The string is empty or malformed, or has a field that is not a parameter.
+    """
+
+    def __init__(self, template: str, signature: inspect.Signature, function_name: str) -> None:
+        self._template = template = _arguments.key_text("key", str.__str__(template))  # a str Enum's value
+        self._signature, self._function_name = signature, function_name
+        try:
+            for field in _fields(template):
+                if re.split(r"[.\[]", field)[0] not in signature.parameters:
+                    parameters = ", ".join(signature.parameters)
+                    raise ValueError(f"{{{field}}} is not a parameter of {function_name}({parameters})")
+        except ValueError as error:
+            raise ValueError(
+                f"key {template!r} is invalid: {error}. Double literal braces, as in the hash tag {{{{tag}}}}"
+            ) from None
+        self._parts = list(_FORMATTER.parse(template))
+
+    def __call__(self, /, *args: object, **kwargs: object) -> str:
+        """Raises TypeError if the arguments do not fit, or if a field's text differs between processes."""
+        try:
+            # Sorted, so that the text of a **kwargs field does not depend on the order in the call.
+            bound = self._signature.bind(*args, **dict(sorted(kwargs.items())))
+        except TypeError as error:
+            raise TypeError(f"{self._function_name}(): {error}") from None
+        bound.apply_defaults()
+        name = ""
+        for literal, field, spec, conversion in self._parts:
+            name += literal
+            if field is not None:
+                value, _ = _FORMATTER.get_field(field, (), bound.arguments)
+                converted = _FORMATTER.convert_field(value, conversion)
+                text = format(converted, (spec or "").format_map(bound.arguments))
+                self._check_stable(field, value, converted if conversion else text)
+                name += text
+        return name
+
+    def _check_stable(self, field: str, value: object, text: str) -> None:
+        if isinstance(value, (str, bytes, int)):
+            return
+        if _MEMORY_ADDRESS.search(text):
+            cause = "a memory address"
+        elif _shows_set(value, text, set()):
+            cause = "a set in arbitrary order"
+        else:
+            return
+        raise TypeError(
+            f"key {self._template!r}: the text of {{{field}}} ({type(value).__name__}) contains {cause}, so each "
+            f"process would use a different lock. Use an attribute, such as {{{field}.id}}, or a function as key"
+        )
+
+
+def _fields(template: str) -> Iterator[str]:
+    """Yield the fields, including those inside a format specification. Raises ValueError for bad syntax."""
+    for _, field, spec, conversion in _FORMATTER.parse(template):
+        if field is not None:
+            _FORMATTER.convert_field("", conversion)
+            yield field
+            yield from _fields(spec or "")
+
+
+def _shows_set(value: object, text: str, visited: set[int]) -> bool:
+    """Return whether `text` includes a set that is `value` or a part of it."""
+    if id(value) in visited:
+        return False
+    visited.add(id(value))
+    parts: Iterable[object]
+    if isinstance(value, (set, frozenset)):
+        return repr(value) in text
+    if isinstance(value, dict):
+        parts = (*value, *value.values())
+    elif isinstance(value, (list, tuple, deque)):
+        parts = value
+    else:  # dataclasses and similar models print their attributes as name=value
+        names = (*getattr(value, "__dict__", ()), *getattr(type(value), "__slots__", ()))
+        parts = [getattr(value, name, None) for name in names if f"{name}=" in text]
+    return any(_shows_set(part, text, visited) for part in parts)

@@ -1,0 +1,112 @@
+"""The `locked` decorator for plain functions."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Literal, ParamSpec, Protocol, TypeVar, overload
+
+from .._api.decorator_base import CommonOptions, Key, LockFactory, wrong_form_error
+from .._compat.introspection import wraps_with_signature
+from .._transport.clients import SyncClient
+from ..exceptions import LockLostError, LockNotAcquiredError
+from .lock import Lock
+
+if TYPE_CHECKING:
+    from typing_extensions import Never, Unpack
+
+P = ParamSpec("P")
+ResultT = TypeVar("ResultT")
+DefaultT = TypeVar("DefaultT")
+SkippedT_co = TypeVar("SkippedT_co", covariant=True)
+
+
+class _Options(CommonOptions, total=False):
+    on_lost: Callable[[Lock, LockLostError], object] | None
+
+
+class _Decorator(Protocol[SkippedT_co]):
+    """Keeps a function's parameters, and adds the result of a skipped call to its return type."""
+
+    def __call__(self, function: Callable[P, ResultT], /) -> Callable[P, ResultT | SkippedT_co]: ...
+
+
+@overload
+def locked(
+    redis: SyncClient | Callable[[], SyncClient],
+    key: Key,
+    *,
+    skip: Literal[False] = False,
+    **options: Unpack[_Options],
+) -> _Decorator[Never]: ...
+@overload
+def locked(
+    redis: SyncClient | Callable[[], SyncClient], key: Key, *, skip: bool, **options: Unpack[_Options]
+) -> _Decorator[None]: ...
+@overload
+def locked(
+    redis: SyncClient | Callable[[], SyncClient],
+    key: Key,
+    *,
+    skip: bool,
+    default: DefaultT,
+    **options: Unpack[_Options],
+) -> _Decorator[DefaultT]: ...
+def locked(
+    redis: SyncClient | Callable[[], SyncClient],
+    key: Key,
+    *,
+    skip: bool = False,
+    default: object = None,
+    **options: Unpack[_Options],
+) -> _Decorator[object]:
+    """Make a function hold a `Lock` during each call.
+
+    ::
+
+        @locked(client, "user:{user_id}")
+        def refresh(user_id): ...
+
+    A call raises the errors of `with Lock(...)`, and TypeError if the text of a field of `key` would differ
+    between processes. The lock is not reentrant.
+
+    Args:
+        redis: Any client that `Lock` accepts, or a function without parameters that returns one for each call.
+        key: The lock's name: a format string over the function's parameters, including their defaults, or a function
+            that takes the same arguments and returns the name.
+        skip: True returns `default` instead of calling the function if the lock is busy, after one attempt or after
+            `blocking_timeout`. An outage still raises.
+        default: The result of a skipped call.
+        **options: Keyword arguments of `Lock`, such as `lease`, `blocking_timeout` and `on_lost`.
+
+    Returns:
+        A decorator that keeps the function's signature.
+
+    Raises:
+        TypeError: An argument is invalid, or the function is a generator or is `async def`.
+        ValueError: An option is invalid, or `key` has a field that is not a parameter.
+    """
+    factory = LockFactory(Lock, redis, key, skip, options)
+
+    def decorate(function: Callable[P, ResultT]) -> Callable[P, object]:
+        lock_for = factory.for_function(function, threaded=True)
+
+        @wraps_with_signature(function)
+        def wrapper(*args: P.args, **kwargs: P.kwargs) -> object:
+            lock, entered = lock_for(*args, **kwargs), False
+            try:
+                with lock:
+                    entered = True
+                    result = function(*args, **kwargs)
+                    if inspect.iscoroutine(result):
+                        result.close()
+                        raise wrong_form_error(function, threaded=True)
+                    return result
+            except LockNotAcquiredError:
+                if entered or not skip:
+                    raise
+            return default
+
+        return wrapper
+
+    return decorate
