@@ -12,13 +12,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from chaos import judges
+from chaos import claims, judges
 from chaos.clock import watch_loop
 from chaos.faults import Injector
 from chaos.fleet import RegisterProcess, Worker, finish
 from chaos.plan import RATE, WORKERS, make_plan
 from chaos.proxy import HOST, ChaosProxy
-from chaos.records import Done, Hold, read_logs
+from chaos.records import Done, Hold, read_lines, read_logs
 from chaos.register import Visit
 from chaos.server import ChaosServer
 
@@ -81,6 +81,7 @@ class Run:
                 "keys": setup.keys,
                 "register": self._register.path,
                 "cheat": setup.cheat,
+                "family": not setup.cheat,
             }
             self._workers.append(Worker(index, self._directory, settings))
 
@@ -166,6 +167,9 @@ async def _run(setup: Setup, directory: Path) -> Verdict:
         await run.end()
     holds, slow = read_logs(directory)
     violations = wrong + judge(setup, judges.Faults(journal, holds, slow + run.slow), report, holds)
+    family = claims.read_claims(read_lines(directory, "family-*.log"))
+    if not setup.cheat:
+        violations += claims.judge_claims(family, journal) + claims.judge_coverage(family)
     counts = {
         "acquisitions": len(holds),
         "renewed": sum(hold.renewed for hold in holds),
@@ -173,6 +177,7 @@ async def _run(setup: Setup, directory: Path) -> Verdict:
         "losses told": sum(len(hold.told) for hold in holds),
         "writes accepted": report["counts"].get("accepted", 0),
         "writes refused": report["counts"].get("refused", 0) + report["counts"].get("late", 0),
+        **Counter(sorted(claim.subject.kind for claim in family)),
     }
     faults = Counter(fault.kind for fault in journal)
     if faults["block"]:

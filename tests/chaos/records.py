@@ -127,10 +127,16 @@ def read_slow(lines: list[str]) -> list[Done]:
     return [Done("slow", event[2], event[3], event[1]) for event in events if event[0] == "slow"]
 
 
-def read_logs(directory: Path) -> tuple[list[Hold], list[Done]]:
-    """The holds in all logs of a run, and when processes were slow. A line that a kill cut does not count."""
+def read_lines(directory: Path, pattern: str) -> list[str]:
+    """Return the lines of all matching logs, except any that a kill has cut short."""
     lines: list[str] = []
-    for path in sorted(directory.glob("worker-*.log")):
+    for path in sorted(directory.glob(pattern)):
         text = path.read_text()
         lines += text[: text.rfind("\n") + 1].splitlines()
+    return lines
+
+
+def read_logs(directory: Path) -> tuple[list[Hold], list[Done]]:
+    """Return the holds in all logs of a run, and when processes were slow."""
+    lines = read_lines(directory, "worker-*.log")
     return read_holds(lines), read_slow(lines)

@@ -24,6 +24,7 @@ from redis.exceptions import RedisError
 from aioredlock_c import LockNotOwnedError, Redisson, label_locks
 from chaos.cheats import LOCKS
 from chaos.clock import now, watch_loop
+from chaos.family import use_family
 from chaos.records import Log
 from chaos.register import Visit
 
@@ -47,6 +48,7 @@ class Settings:
     register: str
     log: str
     cheat: str
+    family: bool = False  # also run family.py
 
 
 @dataclass
@@ -94,12 +96,21 @@ class Worker:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(report)
         threading.Thread(target=self._listen, args=(loop,), daemon=True).start()
-        client = redis.asyncio.Redis(
-            host=HOST, port=self._settings.port, socket_timeout=1.0, socket_connect_timeout=1.0
-        )
+        settings = self._settings
+        connection = {
+            "host": HOST,
+            "port": settings.port,
+            "socket_timeout": 1.0,
+            "socket_connect_timeout": 1.0,
+        }
+        client = redis.asyncio.Redis(**connection)
+        jobs = [self._task(client, i) for i in range(settings.tasks)]
+        if settings.family:
+            directory = Path(settings.log).parent
+            jobs.append(use_family(settings.name, settings.seed, directory, self._finishing, **connection))
         watching = asyncio.ensure_future(watch_loop(self._stood_still))
         try:
-            await asyncio.gather(*(self._task(client, i) for i in range(self._settings.tasks)))
+            await asyncio.gather(*jobs)
         finally:
             watching.cancel()
             await (client.aclose() if hasattr(client, "aclose") else client.close())

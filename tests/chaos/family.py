@@ -1,0 +1,107 @@
+"""The part of a worker that uses every primitive in both forms. worker.py itself uses Redisson, in more detail."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import random
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+
+import redis
+import redis.asyncio
+from contract.subjects import Subject
+from redis.exceptions import RedisError
+
+from chaos.claims import LEASE, PREFIX, SUBJECTS
+from chaos.clock import now
+from chaos.records import Log
+
+WAIT_TIMEOUT = 1.0  # seconds
+CHECK_INTERVAL = 0.1  # seconds between two records of a holder
+EXCLUSIVE_KEYS = 24  # shared by Lock, RLock, MultiLock and `locked`
+READ_WRITE_LOCKS = 4
+SMALL_SEMAPHORES = 2
+
+
+class Attempt:
+    """One `with` statement with random keys and duration. It writes the records that claims.py reads."""
+
+    def __init__(self, subject: Subject, client: object, dice: random.Random, log: Log, hold: str) -> None:
+        self._log, self._hold = log, hold
+        self._seconds = dice.uniform(0.0, 0.1) if dice.random() < 0.95 else dice.uniform(0.3, 1.2 * LEASE)
+        if subject.kind == "large_semaphore":
+            name = "large"
+            self._seconds += 0.4  # so that it is full most of the time
+        elif subject.limit > 1:
+            name = f"small{dice.randrange(SMALL_SEMAPHORES)}"
+        elif subject.side:
+            name = f"rw{dice.randrange(READ_WRITE_LOCKS)}"
+        else:
+            name, numbers = "key", dice.sample(range(EXCLUSIVE_KEYS), len(subject.suffixes))
+            subject = replace(subject, suffixes=tuple(map(str, numbers)))
+        self._subject, self._keys = subject, subject.names(PREFIX + name)
+        wait = 0 if dice.random() < 0.1 else WAIT_TIMEOUT
+        self._lock = subject.create(client, PREFIX + name, LEASE, blocking_timeout=wait)
+
+    def _work(self, handle) -> Iterator[float]:
+        """Yield the seconds to sleep inside the block."""
+        entered_at = now()
+        self._log.add("entered", self._hold, entered_at, str(self._subject), self._keys)
+        while True:
+            checked_at = now()  # read first, so that a delay makes the recorded lease shorter, never longer
+            if handle is not None and (remaining := handle.remaining()) > 0:
+                self._log.add("valid", self._hold, checked_at + remaining)
+            if checked_at >= entered_at + self._seconds:
+                break
+            yield min(CHECK_INTERVAL, entered_at + self._seconds - checked_at)
+        self._log.add("left", self._hold, now())
+
+    def run(self) -> None:
+        def body(handle) -> None:
+            for seconds in self._work(handle):
+                time.sleep(seconds)
+
+        with contextlib.suppress(RedisError):
+            self._subject.call(self._lock, body)
+            self._log.add("valid", self._hold, now())
+
+    async def arun(self, cancel_after: float | None) -> None:
+        async def body(handle) -> None:
+            try:
+                for seconds in self._work(handle):
+                    await asyncio.sleep(seconds)
+            except asyncio.CancelledError:
+                self._log.add("left", self._hold, now())
+                raise
+
+        with contextlib.suppress(RedisError, asyncio.TimeoutError):
+            await asyncio.wait_for(self._subject.acall(self._lock, body), cancel_after)
+            self._log.add("valid", self._hold, now())
+
+
+async def use_family(worker: str, seed: int, directory: Path, finishing: asyncio.Event, **connection) -> None:
+    """Run a task or a thread for each subject until `finishing` is set. `connection` is passed to the clients."""
+    log = Log(directory / f"family-{worker}.log")
+    subjects = [*SUBJECTS, *(each for each in SUBJECTS if each.kind == "large_semaphore")]
+
+    async def repeat(number: int, subject: Subject) -> None:
+        dice = random.Random(f"{seed} {worker} family {number}")
+        for count in itertools.count():
+            await asyncio.sleep(dice.uniform(0.0, 0.5))
+            if finishing.is_set():
+                return
+            client = sync_client if subject.threaded else async_client
+            attempt = Attempt(subject, client, dice, log, f"{worker}/{number}-{count}")
+            if subject.threaded:
+                await asyncio.wrap_future(threads.submit(attempt.run))
+            else:
+                await attempt.arun(dice.uniform(0.0, 0.05) if dice.random() < 0.1 else None)
+
+    with ThreadPoolExecutor(len(subjects)) as threads, redis.Redis(**connection) as sync_client:
+        async with redis.asyncio.Redis(**connection) as async_client:
+            await asyncio.gather(*itertools.starmap(repeat, enumerate(subjects)))

@@ -1,0 +1,67 @@
+"""The chaos judges of the lock family accept correct records and reject each kind of violation."""
+
+import json
+
+import pytest
+from chaos.claims import LEASE, SUBJECTS, judge_claims, judge_coverage, read_claims
+from chaos.records import Done
+
+
+def claims(*holds):
+    """Each hold is a kind, its one-letter keys, its start, and the times of further events."""
+    events = []
+    for hold, (kind, keys, begin, later) in enumerate(holds):
+        events += [("entered", hold, begin, f"{kind}-tasks", list(keys))]
+        events += [(event, hold, at) for event, at in later.items()]
+    return read_claims(map(json.dumps, events))
+
+
+@pytest.mark.parametrize(
+    ("holders", "rules"),
+    [
+        (["lock a", "rlock b"], []),
+        (["decorator a", "rlock a"], ["exclusion"]),
+        (["multi abc", "multi def"], []),
+        (["multi abc", "lock c"], ["all keys"]),
+        (["small_semaphore a"] * 2, []),
+        (["small_semaphore a"] * 3, ["limit"]),
+        (["read a"] * 3, []),
+        (["read a", "write a"], ["readers and writers"]),
+        (["write a", "read a"], ["readers and writers"]),
+        (["write a", "write a"], ["readers and writers"]),
+    ],
+)
+def test_simultaneous_holders(holders, rules):
+    found = claims(*((*holder.split(), 1, {"valid": 2}) for holder in holders))
+    assert [violation.partition(":")[0] for violation in judge_claims(found, [])] == rules
+
+
+@pytest.mark.parametrize(
+    ("first", "overlaps"),
+    [
+        ({"valid": 4, "left": 2}, False),
+        ({"valid": 2, "left": 4}, False),
+        ({"left": 4}, False),
+        ({"valid": 4}, True),
+    ],
+)
+def test_a_claim_ends_with_its_block_or_its_lease(first, overlaps):
+    assert bool(judge_claims(claims(("lock", "a", 1, first), ("lock", "a", 3, {"valid": 5})), [])) == overlaps
+
+
+@pytest.mark.parametrize(
+    ("kind", "at", "excused"),
+    [
+        ("restart_empty", 4.5, True),
+        ("restart_empty", 4.9 - LEASE, False),
+        ("restart_empty", 6, False),
+        ("restart", 4.5, False),
+    ],
+)
+def test_only_a_recent_empty_restart_excuses_an_overlap(kind, at, excused):
+    found = claims(("lock", "a", 1, {"valid": 9}), ("lock", "a", 5, {"valid": 9}))
+    assert (judge_claims(found, [Done(kind, at, at)]) == []) == excused
+
+
+def test_every_subject_must_be_held():
+    assert len(judge_coverage(claims(("lock", "a", 1, {"valid": 2})))) == len(SUBJECTS) - 1
