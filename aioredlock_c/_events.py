@@ -23,7 +23,7 @@ class LockEvent(NamedTuple):
     """The end of a wait or of a hold, as `watch_locks` reports it.
 
     Attributes:
-        key: The key of the lock, or the name of the semaphore.
+        key: The key of the lock, the name of the semaphore, or the first three names of a MultiLock.
         phase: "wait" or "hold".
         outcome: For a wait: "acquired", "given up" (somebody else held it), "cancelled", or "failed" (with an error).
             For a hold: "released", "unconfirmed" (released without a reply), or the `reason` of a LockLostError.

@@ -20,12 +20,11 @@ local results = {}
 for i = 1, #ARGV, 3 do
   local verb, reader, own_uuid = ARGV[i], ARGV[i + 1], ARGV[i + 2]
   local stays = false
-  if verb == 'CHECK' then
-    -- SISMEMBER would need one more permission.
-    stays = redis.call('SADD', readers_key, reader) == 0
-  elseif verb == 'ENTER' and (not writer or string.sub(writer, 1, UUID_LENGTH) == own_uuid) then
-    redis.call('SADD', readers_key, reader)
-    stays = true
+  if verb ~= 'LEAVE' then
+    -- A member stays even if its ENTER arrives again, behind a writer. SISMEMBER would need one more permission.
+    local was_member = redis.call('SADD', readers_key, reader) == 0
+    local is_open = not writer or string.sub(writer, 1, UUID_LENGTH) == own_uuid
+    stays = was_member or (verb == 'ENTER' and is_open)
   end
   if not stays then redis.call('SREM', readers_key, reader) end
   results[#results + 1] = stays and 1 or 0
