@@ -1,0 +1,112 @@
+"""MultiLock: all keys or none, in one order."""
+
+import asyncio
+
+import pytest
+from support.clients import client_of
+from support.forms import done
+from support.waiting import aeventually
+
+from aioredlock_c import LockLostError, MultiLock, stats
+
+pytestmark = pytest.mark.portable
+
+
+@pytest.fixture
+def names(key):
+    return [f"{key}-{letter}" for letter in "abc"]
+
+
+@pytest.mark.parametrize("wait", [{"blocking": False}, {"blocking_timeout": 0.2}], ids=str)
+@pytest.mark.wall_clock
+def test_giving_up_leaves_no_key(form, names, wait):
+    async def main(client):
+        async with form.block(form.Lock(form.client(), names[1])):
+            assert await form.elsewhere(lambda: form.MultiLock(client, names).acquire(**wait)) is None
+            assert not form.admin.exists(names[0], names[2])
+            assert stats(client)["given_up"] == 1
+
+    form.run(main)
+
+
+@pytest.mark.mutual_exclusion
+def test_a_waiter_keeps_only_earlier_keys_and_checks_them_again(form, names):
+    async def main(client):
+        other, lost = form.client(), []
+        first, second = (form.Lock(other, name) for name in names[:2])
+        await done(second.acquire())
+        lock = form.MultiLock(client, reversed(names), lease=300, on_lost=lambda *call: lost.append(call))
+        waiter = form.elsewhere(lock.acquire)
+        await aeventually(lambda: stats(client)["queued_now"] and not form.admin.exists(names[2]))
+        assert form.admin.delete(names[0])
+        await done(first.acquire())
+        await done(second.release())
+        await aeventually(lambda: waiter.done() or form.admin.exists(f"{names[0]}:arl-queue"))
+        assert not waiter.done()
+        await done(first.release())
+        await done((await waiter).release())
+        assert not lost and stats(client)["lost"] == 0
+
+    form.run(main)
+
+
+@pytest.mark.mutual_exclusion
+def test_opposite_orders_do_not_deadlock(run, any_server, names):
+    async def main():
+        inside = set()
+
+        async def transfer(pair):
+            async with client_of(any_server) as client:
+                for _ in range(20):
+                    async with MultiLock(client, pair):
+                        assert inside.isdisjoint(pair)
+                        inside.update(pair)
+                        await client.ping()
+                        inside.difference_update(pair)
+
+        await asyncio.gather(*(transfer([a, b]) for a in names for b in names))
+
+    run(main)
+
+
+def test_one_lost_key_ends_the_hold_and_the_others_stay(form, names, caplog):
+    async def main(client):
+        with pytest.raises(LockLostError, match=names[1]):
+            async with form.block(form.MultiLock(client, names)) as hold:
+                form.admin.delete(names[1])
+                with pytest.raises(LockLostError):
+                    await done(hold.fence(names[1]))
+                assert hold.remaining() == 0 and form.admin.exists(*names) == 2
+        assert not form.admin.exists(*names)
+        assert stats(client)["lost"] == 1
+        await aeventually(lambda: caplog.text.count(f"{names[1]}' was lost") == 1)
+
+    form.run(main)
+
+
+def test_a_nested_lock_takes_and_releases_only_the_missing_keys(form, names):
+    async def main(client):
+        async with form.block(form.RLock(client, names[1])) as outer:
+            async with form.block(form.MultiLock(client, names)):
+                assert form.admin.exists(*names) == 3
+            form.admin.set(names[2], "somebody else")
+            assert await done(form.MultiLock(client, names).acquire(False)) is None
+            form.admin.delete(names[2])
+            assert outer.is_locked() and form.admin.exists(*names) == 1
+        assert not form.admin.exists(*names)
+
+    form.run(main)
+
+
+def test_names_are_checked(form, names):
+    async def main(client):
+        for value, error in (("ab", TypeError), (5, TypeError), ([None], TypeError), ([], ValueError)):
+            with pytest.raises(error, match="name"):
+                form.MultiLock(client, value)
+        async with form.block(form.MultiLock(client, [*names, names[0].encode()])) as hold:
+            for name in None, "another":
+                with pytest.raises(ValueError, match="name must be one of"):
+                    await done(hold.fence(name))
+            assert await done(hold.fence(names[0])) < await done(hold.fence(names[0]))
+
+    form.run(main)

@@ -1,0 +1,245 @@
+"""ReadWriteLock: order, re-entry, and the set of readers."""
+
+import asyncio
+import random
+
+import pytest
+import redis.exceptions
+from support.clients import client_of
+from support.commands import Interceptor, kind_of
+from support.forms import done
+from support.waiting import aeventually
+
+from aioredlock_c import LockLostError, ReadWriteLock, Relay, RLock, aclose, stats
+from aioredlock_c._keys import READERS, related_key
+
+pytestmark = pytest.mark.portable
+
+
+@pytest.mark.mutual_exclusion
+def test_waiters_enter_in_order_and_readers_together(form, key):
+    async def main(client):
+        async def queue(side):
+            own = form.client()
+            waiter = form.elsewhere(getattr(form.ReadWriteLock(own, key, lease=60), side).acquire)
+            await aeventually(lambda: stats(own)["queued_now"] == 1)
+            return waiter
+
+        lock = form.ReadWriteLock(client, key, lease=60)
+        async with form.block(lock.read):
+            writer, one, two, later = [await queue(side) for side in ("write", "read", "read", "write")]
+            assert await form.elsewhere(lambda: lock.read.acquire(False)) is None
+            async with form.block(lock.read):
+                assert not writer.done()
+        async with form.block(await writer):
+            assert not one.done() and not two.done()
+        async with form.block(await one), form.block(await two):
+            await aeventually(lambda: form.admin.exists(key))
+            assert not later.done()
+        await done((await later).release())
+
+    form.run(main)
+
+
+def test_a_writer_that_stops_waiting_lets_many_readers_in(run, server, key):
+    async def main(client):
+        lock = ReadWriteLock(client, key, lease=60)
+        async with lock.read:
+            writer = asyncio.create_task(lock.write.acquire())
+            await aeventually(lambda: server.admin().exists(key))
+            readers = [asyncio.create_task(lock.read.acquire()) for _ in range(300)]
+            await aeventually(
+                lambda: stats(client)["tries"] > 300 and len(server.admin().keys(f"{key}*")) == 4
+            )
+            assert not any(reader.done() for reader in readers)
+            writer.cancel()
+            holds = await asyncio.gather(*readers)
+            assert server.admin().scard(f"{key}:arl-readers") == 301
+            await asyncio.gather(*(hold.release() for hold in holds))
+
+    run(main, server, max_connections=2)
+
+
+def test_concurrent_readers_share_their_scripts(run, any_server, key):
+    async def main(client):
+        interceptor = Interceptor(client)
+        lock = ReadWriteLock(interceptor.relay, key, lease=300)
+        arrived, resume = interceptor.pause_before("ENTER")
+        readers = asyncio.gather(*(lock.read.acquire() for _ in range(40)))
+        await arrived.wait()
+        await aeventually(lambda: len(any_server.admin().keys(f"{key}*")) == 40)
+        resume.set()
+        await asyncio.gather(*(hold.release() for hold in await readers))
+        assert interceptor.kinds.count("ENTER") <= 5
+
+    run(main, any_server)
+
+
+@pytest.mark.mutual_exclusion
+def test_a_writer_can_downgrade_but_a_reader_cannot_upgrade(form, key):
+    async def main(client):
+        lock, other = form.ReadWriteLock(client, key), form.ReadWriteLock(form.client(), key)
+        async with form.block(lock.write) as writing:
+            reading = await done(lock.read.acquire())
+            async with form.block(lock.write):
+                assert await done(writing.fence()) > 0
+        async with form.block(reading), form.block(other.read):
+            with pytest.raises(RuntimeError, match="upgrade"):
+                await done(lock.write.acquire())
+            with pytest.raises(ValueError, match="reader"):
+                await done(reading.fence())
+            assert await form.elsewhere(lambda: other.write.acquire(False)) is None
+
+    form.run(main)
+
+
+def test_readers_wait_for_a_plain_lock(form, key):
+    async def main(client):
+        lock = form.ReadWriteLock(client, key)
+        async with form.block(form.Lock(form.client(), key)):
+            readers = [form.elsewhere(lock.read.acquire) for _ in range(3)]
+            await aeventually(lambda: form.admin.exists(f"{key}:arl-queue"))
+            assert not any(reader.done() for reader in readers)
+        for hold in await asyncio.gather(*readers):
+            await done(hold.release())
+
+    form.run(main)
+
+
+@pytest.mark.mutual_exclusion
+def test_a_writer_removes_dead_readers_and_finds_the_live_one(run, server, key):
+    async def main(client):
+        await client.sadd(f"{key}:arl-readers", *range(500))
+        async with client_of(server) as other, ReadWriteLock(other, key, lease=60).read:
+            assert await ReadWriteLock(client, key).write.acquire(False) is None
+            assert await client.scard(f"{key}:arl-readers") == 1
+
+    run(main, server)
+
+
+@pytest.mark.wall_clock
+def test_a_reader_learns_that_the_set_was_deleted(form, key):
+    async def main(client):
+        reasons = []
+        lock = form.ReadWriteLock(
+            client, key, lease=2, on_lost=lambda hold, error: reasons.append(error.reason)
+        )
+        with pytest.raises(LockLostError, match=f"'{key}' was lost"):
+            async with form.block(lock.read) as hold:
+                form.admin.delete(f"{key}:arl-readers")
+                await aeventually(lambda: reasons, 2)
+                assert not hold.is_locked()
+        assert reasons == ["deleted"]
+
+    form.run(main)
+
+
+@pytest.mark.wall_clock
+def test_a_reader_learns_it_at_its_release_at_the_latest(form, key):
+    async def main(client):
+        with pytest.raises(LockLostError, match="deleted"):
+            async with form.block(form.ReadWriteLock(client, key, lease=300).read):
+                form.admin.delete(f"{key}:arl-readers")
+
+    form.run(main)
+
+
+@pytest.mark.mutual_exclusion
+def test_a_writer_that_loses_its_key_while_it_waits_starts_again(run, any_server, key):
+    async def main(client):
+        interceptor = Interceptor(client)
+        interceptor.before["DRAIN"] = lambda: client.delete(key)
+        async with ReadWriteLock(interceptor.relay, key).write:
+            assert await ReadWriteLock(client, key).read.acquire(False) is None
+
+    run(main, any_server)
+
+
+@pytest.mark.mutual_exclusion
+def test_a_read_within_a_write_does_not_join_the_next_holder(run, any_server, key):
+    async def main(client):
+        interceptor = Interceptor(client)
+        lock = ReadWriteLock(interceptor.relay, key, lease=60)
+        first = await lock.write.acquire()
+        successor = asyncio.create_task(RLock(interceptor.relay, key, lease=60).acquire())
+
+        async def hand_over():
+            await first.release()
+            await successor
+
+        interceptor.before["ENTER"] = hand_over
+        assert await lock.read.acquire(False) is None
+        await successor.result().release()
+
+    run(main, any_server)
+
+
+@pytest.mark.parametrize("kind", ["ENTER", "CHECK", "LEAVE", "DRAIN"])
+def test_a_script_whose_reply_is_lost_can_be_repeated(run, any_server, key, kind):
+    async def disconnect():
+        raise redis.exceptions.ConnectionError
+
+    async def main(client):
+        interceptor = Interceptor(client)
+        interceptor.after[kind] = disconnect
+        lock = ReadWriteLock(interceptor.relay, key)
+        for side in lock.read, lock.write:
+            async with side:
+                pass
+        assert interceptor.kinds.count(kind) >= 2
+
+    run(main, any_server)
+
+
+def test_data_under_the_name_of_the_set_is_an_error_and_stays(run, any_server, key):
+    async def main(client):
+        await client.set(f"{key}:arl-readers", "data")
+        lock = ReadWriteLock(client, key)
+        for side in lock.read, lock.write:
+            with pytest.raises(redis.exceptions.ResponseError, match="WRONGTYPE"):
+                await side.acquire()
+        assert await client.getdel(f"{key}:arl-readers") == b"data"
+
+    run(main, any_server)
+
+
+def test_cluster_keys_are_distinct_and_share_the_slot():
+    assert [related_key(name, READERS, True) for name in ("a", "{a}", "a}")] == [
+        "{a}:arl.readers",
+        "{a}:arl-readers",
+        None,
+    ]
+
+
+@pytest.mark.mutual_exclusion
+def test_exclusion_survives_delayed_lost_and_replayed_scripts(run, any_server, key):
+    dice, sent, holds = random.Random(1), [], {}
+
+    async def main(client):
+        finished = asyncio.Event()
+
+        async def execute(*command):
+            if kind_of(command) in ("SET", "EVAL") or finished.is_set():
+                return await client.execute_command(*command)
+            sent.append(command)
+            await client.execute_command(*dice.choice(sent[-20:]))
+            if dice.random() < 0.1:
+                raise redis.exceptions.ConnectionError
+            return await client.execute_command(*command)
+
+        async def work(lock):
+            for _ in range(10):
+                writes = dice.random() < 0.3
+                async with lock.write if writes else lock.read as hold:
+                    assert not any((writes or wrote) and other.is_locked() for other, wrote in holds.items())
+                    holds[hold] = writes
+                    await client.ping()
+
+        locks = [ReadWriteLock(Relay(execute), key, lease=60) for _ in range(2)]
+        await asyncio.gather(*(work(lock) for lock in locks * 4))
+        finished.set()
+        await asyncio.gather(*(aclose(lock.redis) for lock in locks))
+        async with ReadWriteLock(client, key).write:  # removes the IDs that replayed scripts have added
+            pass
+
+    run(main, any_server)

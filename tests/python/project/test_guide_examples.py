@@ -1,0 +1,31 @@
+"""The examples of docs/lock-types.rst."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from support.programs import environment
+from support.servers import running_server
+
+RECIPES = Path(__file__).parents[3] / "docs/recipes"
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        ("reentrant.py", "added tent\nadded stove\n"),
+        ("transfer.py", "[b'-20', b'20']\n"),
+        ("read_write.py", "rebuilding\nrebuilt\n"),
+    ],
+    ids=["RLock", "MultiLock", "ReadWriteLock"],
+)
+def test_example(any_server, name, expected):
+    with running_server(any_server.kind) as server:
+        command = [sys.executable, "-W", "error", RECIPES / name]
+        result = subprocess.run(
+            command, env=environment(REDIS_URL=server.url), capture_output=True, text=True, timeout=60
+        )
+        assert (result.returncode, result.stderr) == (0, "")
+        assert expected in result.stdout
+        assert not server.admin().keys("lock:*")
