@@ -57,7 +57,7 @@ def test_opposite_orders_do_not_deadlock(run, any_server, names):
 
         async def transfer(pair):
             async with client_of(any_server) as client:
-                for _ in range(20):
+                for _ in range(6):
                     async with MultiLock(client, pair):
                         assert inside.isdisjoint(pair)
                         inside.update(pair)

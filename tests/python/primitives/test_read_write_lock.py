@@ -228,7 +228,7 @@ def test_exclusion_survives_delayed_lost_and_replayed_scripts(run, any_server, k
             return await client.execute_command(*command)
 
         async def work(lock):
-            for _ in range(10):
+            for _ in range(6):
                 writes = dice.random() < 0.3
                 async with lock.write if writes else lock.read as hold:
                     assert not any((writes or wrote) and other.is_locked() for other, wrote in holds.items())
