@@ -12,6 +12,8 @@ REDISSON_PREFIX = "redisson:"  # as in aioredlock-py
 # The roles of a ReadWriteLock's keys, for `related_key`.
 TURN = "turn"  # the lock that orders its waiters
 READERS = "readers"  # the set of reader IDs; the lock of one reader is "<that key>:<ID>"
+# The roles of a large semaphore's keys, in the order of its scripts' KEYS. "-<limit>" follows each.
+BOARD_ROLES = ("bell", "board", "line", "waiters")
 
 _HASH_TAG = re.compile(r"[^{]*\{[^}]+\}")
 

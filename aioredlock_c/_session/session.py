@@ -11,7 +11,7 @@ import functools
 import math
 import os
 import weakref
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from .. import _process
 from .._compat import clock
@@ -39,6 +39,13 @@ LATE_TIMER_THRESHOLD = 0.005  # seconds; a timer that is later than this indicat
 QUEUE_PROBES = 2  # connections that the queue probe may break before an attempt continues without the queue
 
 
+class OfferListener(Protocol):
+    """Waits for permits of a semaphore."""
+
+    def on_offer(self, number: int) -> None:
+        """Handle the number of a permit that is probably free."""
+
+
 class Session(Core, asyncio.BufferedProtocol):
     """The locks of one connection pool on the running loop. Use `session_of` to get one.
 
@@ -61,6 +68,9 @@ class Session(Core, asyncio.BufferedProtocol):
         self._backoff = 0.0  # seconds before the next connection attempt
         self._outage = Outage(self, route)
         self._probe_name = name
+        self._offer_listeners: weakref.WeakValueDictionary[bytes, OfferListener] = (
+            weakref.WeakValueDictionary()
+        )
         self._shutdown = Shutdown(self)
         # Last, because it makes the session visible to every lock of the pool.
         super().__init__(
@@ -101,6 +111,11 @@ class Session(Core, asyncio.BufferedProtocol):
     def add_cleanup(self, task: asyncio.Task[None]) -> None:
         """Give a task a moment to finish at `aclose()` and at the end of the loop."""
         self._shutdown.add_cleanup(task)
+
+    def listen_for_offers(self, listener_id: str, listener: OfferListener) -> int:
+        """Pass on the offers for an ID while the listener lives. Return the current channel, or NO_CHANNEL."""
+        self._offer_listeners[f"arl-offer:{listener_id}".encode()] = listener
+        return NO_CHANNEL if self._link is None else self._link.channel
 
     # ---- called from any thread ----
 
@@ -319,6 +334,11 @@ class Session(Core, asyncio.BufferedProtocol):
 
     def _on_transient_error(self) -> None:
         self._outage.transient_error()
+
+    def _on_offer(self, text: bytes) -> None:
+        recipient, _, number = text.partition(b" ")
+        if (listener := self._offer_listeners.get(recipient)) is not None and number.isdigit():
+            self.loop.call_soon(listener.on_offer, int(number))
 
     def _on_recovered(self) -> None:
         self._outage.recovered()

@@ -65,6 +65,10 @@ class RelayRoute(Route):
         self._execute = execute
         self.repeats = repeats
 
+    def is_taken_by_test(self, name: str) -> bool:
+        """Tell whether `testing.Server.take()` has taken all permits of a semaphore, however many there are."""
+        return False
+
     async def connect_session(self, session: Session) -> Link:
         """Probe the server, and return a link that writes to the client. Raises the client's error in an outage."""
         try:
