@@ -8,14 +8,16 @@ from typing import SupportsIndex
 from .. import _arguments
 from .._keys import permit_key
 from .._options import LockOptions, WaitPolicy
-from .._primitives.any_of import AnyOf, Cursor
+from .._primitives.any_of import Cursor
+from .._primitives.any_permit import AnyPermit
+from .._primitives.board import MAX_WITHOUT_BOARD, Board, Permits
 from .._primitives.hold import KeyHold
-from .._primitives.mutex import Mutex
 from .._primitives.owners import Caller
 from .._primitives.protocols import Primitive
 from .._transport.clients import Client
-from .._transport.detect import pools_of
-from .._transport.queries import key_exists
+from .._transport.detect import effective_client, may_rewrite_keys, pools_of
+from .._transport.prefixes import decoded
+from .._transport.queries import key_exists, written_key
 from ..exceptions import LockError, LockNotAcquiredError, lock_error
 from .hold_table import HandleT, PermitTable
 from .runner import Runner
@@ -47,23 +49,27 @@ class SemaphoreBase(SharedBase[KeyHold, HandleT]):
         self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, *, in_block: bool
     ) -> KeyHold | None:
         (server_name,) = server_keys
-
-        def mutex_at(index: int) -> Mutex:
-            return Mutex(
-                self.redis,
-                permit_key(self.name, index + 1),
-                permit_key(server_name, index + 1),
-                self._arl_options,
-            )
-
-        permits: Primitive[KeyHold] = AnyOf(mutex_at, self.limit, self._arl_cursor)
+        permits: Primitive[KeyHold] = AnyPermit(self._arl_permits(server_name), self._arl_cursor)
         # Only a task's block is expected to end where it began, so only there can a second wait be a mistake.
         return await permits.acquire(caller.owner if in_block and not self._arl_threaded else None, wait)
 
+    def _arl_permits(self, server_name: str) -> Permits:
+        return Permits(self.redis, self.name, server_name, self.limit, self._arl_options)
+
     async def _arl_all_taken(self, runner: Runner) -> bool:
-        held_here = self._arl_table.held_names()
-        for number in range(1, self.limit + 1):
-            name = permit_key(self.name, number)
+        held_here, server_name = self._arl_table.held_names(), self.name
+        if len(held_here) >= self.limit:
+            return True
+        if self.limit > MAX_WITHOUT_BOARD and may_rewrite_keys(effective_client(self.redis)):
+            server_name = decoded(self.redis, await runner.query(self.redis, written_key(self.name)))
+        permits = self._arl_permits(server_name)
+        board = Board.of(permits)
+        first = 1 if board is None else await runner.on_loop(board.peek)
+        if first is None:
+            return True
+        # A process that does not use the board may hold a permit that is not claimed.
+        for offset in range(permits.count_to_search()):
+            name = permit_key(self.name, (first - 1 + offset) % self.limit + 1)
             if name not in held_here and not await runner.query(self.redis, key_exists(name)):
                 return False
         return True

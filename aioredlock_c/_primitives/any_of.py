@@ -1,84 +1,113 @@
-"""Acquire any one of several mutexes: the algorithm of the semaphore."""
+"""Acquire any permit of a semaphore by trying each one. It needs no board, but its cost grows with the limit."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable
 from dataclasses import dataclass
 
+from .._compat import clock
 from .._compat.event_loop import jitter, timeout
+from .._core import Operation, _skip
 from .._options import ONE_ATTEMPT, WaitLimit, WaitPolicy, wait_policy
+from .board import Permits
 from .hold import KeyHold
-from .mutex import Mutex
 from .protocols import Owner
 
-MAX_ORDERED = 4  # so few mutexes are searched in order; collisions cannot cost many round trips
+MAX_ORDERED = 4  # so few permits are searched in order; collisions cannot cost many round trips
 MIN_QUEUE_TIME = 0.001  # seconds; no time at all would mean one more attempt, with its own reply timeout
+MAX_UNSEEN = 16  # permits to wait for after a search that did not see all of them in use
+SEARCH_RETRY_DELAY = 0.5  # seconds until such a search is repeated
+
+
+class _SearchAgainError(Exception):
+    """Ends a wait that does not cover all permits."""
+
+
+class Deadline:
+    """The end of a wait, by the clock of leases, which `testing.server()` advances."""
+
+    def __init__(self, wait: WaitPolicy) -> None:
+        self.wait, self._end = wait, _skip(0) + wait.timeout
+
+    def time_left(self) -> float:
+        """Return the seconds until the wait ends."""
+        return self._end - _skip(0)
+
+    def rest(self) -> WaitPolicy:
+        """Return the policy for the rest of a blocking wait."""
+        return wait_policy(True, max(self.time_left(), MIN_QUEUE_TIME))
 
 
 @dataclass
 class Cursor:
-    """The index at which the next search starts. Callers that share a cursor start at different mutexes."""
+    """The index at which the next search starts. Callers that share a cursor start at different permits."""
 
     index: int | None = None
 
 
 @dataclass
 class AnyOf:
-    """A `Primitive` that tries each mutex once, and then waits for all of them.
+    """Tries each permit once, and then waits for all of them."""
 
-    Attributes:
-        mutex_at: Returns the mutex with an index from 0 to `count` - 1.
-    """
-
-    mutex_at: Callable[[int], Mutex]
-    count: int
+    permits: Permits
     cursor: Cursor
 
-    async def acquire(self, owner: Owner, wait: WaitPolicy) -> KeyHold | None:
-        """See `Primitive`."""
-        if self.count > 1:
-            owner = None  # to hold one mutex and wait for any other is no deadlock
-        if wait.limit is WaitLimit.ONE_ATTEMPT:
-            return await self._search(owner)
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + wait.timeout
-        # A blocking acquire continues through outages. The wait below raises a permanent error again.
-        with contextlib.suppress(Exception):
-            async with timeout(wait.timeout if wait.limit is WaitLimit.TIMEOUT else None):
-                if hold := await self._search(owner):
-                    return hold
-        return await self._wait_for_first(owner, wait_policy(True, max(deadline - clock(), MIN_QUEUE_TIME)))
+    async def acquire(self, owner: Owner, deadline: Deadline) -> KeyHold | None:
+        """Like `Primitive.acquire`. The caller counts the wait for `stats()`."""
+        limit, limited = self.permits.limit, deadline.wait.limit is WaitLimit.TIMEOUT
+        if limit > 1:
+            owner = None  # to hold one permit and wait for any other is no deadlock
+        if deadline.wait.limit is WaitLimit.ONE_ATTEMPT:
+            return await self._search(owner, self.permits.count_to_search())
+        while True:
+            count = min(limit, MAX_UNSEEN)
+            # A blocking acquire continues through outages. The wait below raises a permanent error again.
+            with contextlib.suppress(Exception):
+                async with timeout(deadline.rest().timeout if limited else None):
+                    searched = self.permits.count_to_search()
+                    if hold := await self._search(owner, searched):
+                        return hold
+                    count = max(count, searched)
+            is_last = count == limit or deadline.time_left() < 2 * SEARCH_RETRY_DELAY
+            with contextlib.suppress(_SearchAgainError):
+                return await self._wait_for_first(owner, deadline.rest(), count, is_last)
 
-    async def _search(self, owner: Owner) -> KeyHold | None:
-        cursor, ordered = self.cursor, self.count <= MAX_ORDERED
+    def _acquire_at(self, index: int, owner: Owner, wait: WaitPolicy) -> Operation[KeyHold | None]:
+        mutex = self.permits.mutex(index + 1)
+        hold = KeyHold(mutex.client, mutex.name, mutex.server_key, mutex.options, owner)
+        hold.internal_wait = True
+        return hold.acquire(wait)
+
+    async def _search(self, owner: Owner, attempts: int) -> KeyHold | None:
+        cursor, ordered = self.cursor, self.permits.limit <= MAX_ORDERED
         if cursor.index is None:
-            cursor.index = 0 if ordered else jitter.randrange(self.count)
-        index, step = cursor.index % self.count, 1 if ordered else None
+            cursor.index = 0 if ordered else jitter.randrange(self.permits.limit)
+        index, step = cursor.index % self.permits.limit, 1 if ordered else None
         cursor.index = following = index + 1
-        for _ in range(self.count):
-            if hold := await self.mutex_at(index).acquire(owner, ONE_ATTEMPT):
-                if (
-                    cursor.index == following
-                ):  # no concurrent search: this mutex is likely to be free next time
+        for _ in range(attempts):
+            if hold := await self._acquire_at(index, owner, ONE_ATTEMPT):
+                # Without a concurrent search, this permit is likely to be free next time.
+                if cursor.index == following:
                     cursor.index = index
                 return hold
             step = step or self._random_step()
-            index = (index + step) % self.count
+            index = (index + step) % self.permits.limit
         return None
 
     def _random_step(self) -> int:
         """Return a step that visits every index. It is random, so that callers that collide do not stay together."""
-        while math.gcd(step := jitter.randint(1, self.count), self.count) != 1:
+        while math.gcd(step := jitter.randint(1, self.permits.limit), self.permits.limit) != 1:
             pass
         return step
 
-    async def _wait_for_first(self, owner: Owner, wait: WaitPolicy) -> KeyHold | None:
+    async def _wait_for_first(
+        self, owner: Owner, wait: WaitPolicy, count: int, is_last: bool
+    ) -> KeyHold | None:
         """Step all the waits from this task, so that a surplus grant is passed on before it counts as held."""
         woken = asyncio.Event()
-        ready = [self.mutex_at(index).acquire(owner, wait) for index in range(self.count)]
+        ready = [self._acquire_at(index, owner, wait) for index in range(count)]
         pending = dict.fromkeys(ready)
         try:
             while True:
@@ -92,9 +121,11 @@ class AnyOf:
                             return hold
                     else:
                         operation.add_done_callback(lambda _: woken.set())
-                await woken.wait()
+                await (woken.wait() if is_last else clock.wait(woken, SEARCH_RETRY_DELAY))
                 woken.clear()
                 ready = [operation for operation in pending if operation.done()]
+                if not ready and not is_last:
+                    raise _SearchAgainError
         finally:
             for operation in pending:
                 operation.close()

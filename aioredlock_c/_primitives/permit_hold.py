@@ -1,0 +1,79 @@
+"""The hold of a permit whose end is reported to the semaphore's board."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import NoReturn, Protocol
+
+from .._core import Operation
+from .._session.session import Session
+from .hold import Failure, KeyHold
+
+
+class Reporter(Protocol):
+    """Keeps the board up to date."""
+
+    def hold_ends(self, number: int) -> None:
+        """Report the state of a permit soon. Any thread, and finalizers."""
+
+    def hold_ends_on_loop(self, number: int) -> None:
+        """Like `hold_ends`, but ahead of any later acquire. Not for finalizers."""
+
+    async def flush(self) -> None:
+        """Wait briefly until the board has the reports so far."""
+
+
+class PermitHold(KeyHold):
+    """Notifies its reporter however it ends.
+
+    Attributes:
+        closed: The acquire failed because of `aclose()` or the end of the event loop.
+    """
+
+    number: int
+    reporter: Reporter
+    closed = False
+
+    def release_key(self) -> Operation[None]:
+        """Like `release`, without waiting for the board."""
+        self.reporter.hold_ends_on_loop(self.number)
+        return super().release()
+
+    async def release(self) -> None:  # type: ignore[override]  # more than one operation
+        """See `Hold`."""
+        await self.finish_release(self.release_key())
+
+    async def finish_release(self, key_released: Awaitable[None]) -> None:
+        """Also wait for the board, so that the next non-blocking acquire of any process finds the permit."""
+        await key_released
+        await self.reporter.flush()
+
+    def abandon(self) -> None:
+        """See `Hold`."""
+        super().abandon()
+        self.reporter.hold_ends(self.number)
+
+    def detach(self) -> None:
+        """End the hold, but leave a key with a timeout as it is."""
+        super().detach()
+        self.reporter.hold_ends(self.number)
+
+    def _on_collected(self) -> None:
+        self.reporter.hold_ends(self.number)
+        super()._on_collected()
+
+    def _on_acquire_failed(self, session: Session, cause: str, error: Failure) -> NoReturn:
+        self.closed = cause == "closed"
+        super()._on_acquire_failed(session, cause, error)
+
+    def _on_event(
+        self,
+        session: Session,
+        cause: str,
+        error: Failure,
+        extension: asyncio.Future[tuple[str, Failure]] | None,
+    ) -> None:
+        if cause in ("lost", "closed"):
+            self.reporter.hold_ends_on_loop(self.number)
+        super()._on_event(session, cause, error, extension)
