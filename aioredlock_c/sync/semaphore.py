@@ -115,7 +115,7 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
         return self._arl_guarded_acquire(self._arl_options.resolve_wait(blocking, seconds), None)
 
     def locked(self) -> bool:
-        """Ask the server whether all permits are in use, in any process. It costs up to one round trip per permit.
+        """Ask the server whether all permits are in use, in any process.
 
         Raises:
             RedisError: The server is unavailable or returned an error.
