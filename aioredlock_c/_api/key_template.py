@@ -38,8 +38,7 @@ class KeyTemplate:
     def __call__(self, /, *args: object, **kwargs: object) -> str:
         """Raises TypeError if the arguments do not fit, or if a field's text differs between processes."""
         try:
-            # Sorted, so that the text of a **kwargs field does not depend on the order in the call.
-            bound = self._signature.bind(*args, **dict(sorted(kwargs.items())))
+            bound = self._signature.bind(*args, **kwargs)
         except TypeError as error:
             raise TypeError(f"{self._function_name}(): {error}") from None
         bound.apply_defaults()
@@ -48,7 +47,7 @@ class KeyTemplate:
             name += literal
             if field is not None:
                 value, _ = _FORMATTER.get_field(field, (), bound.arguments)
-                converted = _FORMATTER.convert_field(value, conversion)
+                converted = _FORMATTER.convert_field(_with_sorted_dicts(value), conversion)
                 text = format(converted, (spec or "").format_map(bound.arguments))
                 self._check_stable(field, value, converted if conversion else text)
                 name += text
@@ -76,6 +75,15 @@ def _fields(template: str) -> Iterator[str]:
             _FORMATTER.convert_field("", conversion)
             yield field
             yield from _fields(spec or "")
+
+
+def _with_sorted_dicts(value: object) -> object:
+    """Give equal dicts the same text, whatever the order of their items."""
+    if type(value) is dict:
+        return {key: _with_sorted_dicts(value[key]) for key in sorted(value, key=repr)}
+    if type(value) is list or type(value) is tuple:
+        return type(value)(map(_with_sorted_dicts, value))
+    return value
 
 
 def _shows_set(value: object, text: str, visited: set[int]) -> bool:
