@@ -90,6 +90,12 @@ class Tally:
                 _closed_counts(self.pool, scope)[counter] += 1
 
 
+def has_waiting_tally(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether an acquisition of several steps is in progress on a loop."""
+    tallies = filter(None, (reference() for reference in _tallies.copy()))
+    return any(tally.loop is loop and tally.gauge == "waiting_now" for tally in tallies)
+
+
 def stats(redis: object) -> dict[str, int]:
     """Return the lock counters of a client's connection pool, without I/O.
 

@@ -57,7 +57,7 @@ local expires_at = math.floor(token / US_PER_MS) + MS_PER_DAY
 redis.call('SET', fence_key, string.format('%.0f', token), 'PXAT', expires_at)
 return token
 """
-_FENCE = "local lock_key, fence_key, uuid = KEYS[1], KEYS[2], ARGV[1]\n" + _NEXT_FENCING_TOKEN
+FENCE_SCRIPT = "local lock_key, fence_key, uuid = KEYS[1], KEYS[2], ARGV[1]\n" + _NEXT_FENCING_TOKEN
 
 # All queries of a client that may rewrite keys. Such a client is only known to rewrite what redis-py's lock sends,
 # so this runs by EVALSHA with one key. Strings are percent-encoded to survive decode_responses.
@@ -137,7 +137,7 @@ def fencing_token(name: Argument, server_key: str, uuid: str, cluster: bool) -> 
         cluster: whether the key is on a cluster.
     """
     arguments = server_key, fence_key(server_key, cluster), uuid
-    return Query(name, ("EVAL", _FENCE, "2", *arguments), ("FENCE", *arguments), _token)
+    return Query(name, ("EVAL", FENCE_SCRIPT, "2", *arguments), ("FENCE", *arguments), _token)
 
 
 def can_send_sync(client: object) -> bool:

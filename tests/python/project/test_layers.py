@@ -180,7 +180,7 @@ def test_the_architecture_page_lists_each_file() -> None:
 FLOORS = [
     {"__main__"},
     {"demo", "holders", "testing"},
-    {"_cli"},
+    {"_cli", "_memory_store"},
     {"__init__", "sync"},
     {"watching"},
     {"decorator", "reentrant", "semaphore"},
