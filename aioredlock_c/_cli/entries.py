@@ -6,11 +6,11 @@ import re
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
-from enum import IntEnum
+from enum import Enum, IntEnum
 
 from redis.exceptions import NoPermissionError
 
-from .._keys import PERMIT_INFIX, REDISSON_PREFIX
+from .._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, TURN
 from ..owner import channel_of, owner_in
 from .database import Database
 from .node import expect, is_wrong_type
@@ -31,6 +31,8 @@ _OUR_FORMAT = re.compile(
 )
 _REDIS_PY_FORMAT = re.compile(rb"[0-9a-f]{12}[14][0-9a-f]{3}[89ab][0-9a-f]{15}")
 _LOCK_NAME = re.compile(rf"\A{re.escape(REDISSON_PREFIX)}|{re.escape(PERMIT_INFIX)}[0-9]+\Z")
+_RELATED = r"(?s)(?:(?P<name>.+):arl-|\{(?P<tag>[^}]+)\}:arl\.)"  # the inverse of `related_key`
+READ_WRITE_KEY = re.compile(rf"{_RELATED}(?:{TURN}|{READERS}:(?P<reader>[0-9a-f]{{32}}))")
 _NUMBER_OR_PROSE = re.compile(rb"\A-?\d*(\.\d+)?\Z|[\x00- ]")
 
 
@@ -44,6 +46,17 @@ class Kind(IntEnum):
     CERTAIN = 4  # enough to print its value unasked
 
 
+class Role(Enum):
+    """What a key means in a ReadWriteLock. The values are for text output, and the names for JSON."""
+
+    READER = "reader"
+    WRITER = "writer"
+    WAITING_WRITER = "writer, waiting for readers"
+    # The server cannot tell whether the only reader, in the writer's process, is the writer itself.
+    WRITER_WITH_READER = "writer, waiting for a reader or also reading"
+    TURN = "next in line"
+
+
 @dataclass(slots=True)
 class Entry:
     """A string key, and what is known about it as a lock."""
@@ -55,6 +68,14 @@ class Entry:
     waiting: int | None = 0  # processes in the queue; None: unreadable
     channel: bytes | None = None  # "arl:TAG:HOST:PID", while the holder is connected
     age: int | None = None  # seconds since the holder requested the lock
+    role: Role | None = None
+    lock_name: str | None = None  # of the ReadWriteLock
+    turn: Entry | None = None  # a writer's second key
+
+    @property
+    def title(self) -> str:
+        """The name to show: that of the ReadWriteLock, or else the key."""
+        return self.lock_name or self.name
 
     @property
     def is_uuid(self) -> bool:
@@ -75,8 +96,9 @@ class Entry:
 
     @property
     def lease(self) -> str:
-        """The age, expiry and queue length in words."""
-        return lease_summary(self.age, self.ttl_ms, self.waiting)
+        """The role, age, expiry and queue length in words."""
+        summary = lease_summary(self.age, self.ttl_ms, self.waiting)
+        return summary if self.role is None else f"{self.role.value}; {summary}"
 
 
 def _kind_of_foreign(entry: Entry) -> Kind:
@@ -89,7 +111,7 @@ def _kind_of_foreign(entry: Entry) -> Kind:
 
 def _kind_of_ours(entry: Entry, age: int) -> Kind:
     labelled, connected = b":" in entry.value, entry.channel is not None
-    named = _LOCK_NAME.search(entry.name) is not None
+    named = bool(_LOCK_NAME.search(entry.name) or READ_WRITE_KEY.fullmatch(entry.name))
     # One random UUID in 2,900 looks recent. A listing can meet millions, so this never reveals a bare UUID.
     recent = -MAX_CLOCK_LEAD <= age <= MAX_RECENT_AGE
     marks = sum((entry.serves_queue, named, labelled, connected, bool(entry.waiting)))

@@ -1,4 +1,4 @@
-"""Find the keys that a name can refer to: a Redisson's, a Lock's, or the permits of a Semaphore."""
+"""Find the keys that a name can refer to: a Redisson's, a Lock's, a ReadWriteLock's, or a Semaphore's permits."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from dataclasses import dataclass, field
 
 from redis.exceptions import NoPermissionError
 
-from .._keys import PERMIT_INFIX, REDISSON_PREFIX
+from .._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, related_key
 from .database import Database
 from .entries import Entry, Kind, read_entries
 from .output import CommandError
+from .roles import assign_roles, read_parts
 from .scan import count_keys, scan_keys
 
 PERMITS = 100  # permits that are always read
@@ -23,7 +24,7 @@ PERMIT_BLOCK = 5000  # without a scan, the search ends with a block of this many
 class Candidates:
     """The existing keys that a name can refer to."""
 
-    direct: list[Entry]  # with and without Redisson's prefix
+    direct: list[Entry]  # with and without Redisson's prefix, and the other keys of a ReadWriteLock
     denied: dict[str, NoPermissionError]
     permits: list[Entry] = field(default_factory=list)
 
@@ -93,10 +94,16 @@ async def look_up(database: Database, name: str, exact: bool = False) -> Candida
         RedisError: A key could not be read. Missing permissions are tolerated if another key holds the lock.
     """
     found = Candidates(*await read_entries(database, [name] if exact else [REDISSON_PREFIX + name, name]))
+    denied_readers = {}  # no error: users whose key patterns do not cover them can still look up other locks
     if not exact:
+        try:
+            found.direct = await assign_roles(database, found.direct + await read_parts(database, name))
+        except NoPermissionError as error:
+            denied_readers[related_key(name, READERS, database.is_cluster) or name] = error
         await _add_permits(database, name, found)
     if found.denied and not any(entry.kind >= Kind.POSSIBLE for entry in found.entries):
         key = name if name in found.denied else next(iter(found.denied))
         hint = "" if exact else "; grant access, or give the lock's full key with --exact"
         raise CommandError(f"cannot read the key '{key}' ({database.describe(found.denied[key])}){hint}")
+    found.denied |= denied_readers
     return found

@@ -5,10 +5,11 @@ from __future__ import annotations
 from redis.asyncio import Redis
 
 from .database import Database
-from .entries import MAX_TOKEN_BYTES, Entry, Kind
+from .entries import MAX_TOKEN_BYTES, Entry, Kind, Role
 from .lookup import Candidates, look_up
 from .output import EXIT_ERROR, EXIT_FREE, EXIT_OK, CommandError, escape, note, shell_word
 from .revoke import Notification, Outcome, notify, revoke
+from .roles import remove_reader_id
 
 _RELEASED = "{key} is free now, or the next one has it. Its holder was: {owner}.\n"
 FORCED = _RELEASED + (
@@ -31,10 +32,10 @@ _DESCRIPTIONS = {
 
 
 def _unambiguous_locks(found: Candidates) -> list[Entry]:
-    """Return the one lock, or the permits of the one semaphore, that the name refers to; otherwise nothing."""
+    """Return the keys of the one lock or semaphore that the name refers to; otherwise nothing."""
     direct = [entry for entry in found.direct if entry.is_uuid]
     permits = [entry for entry in found.permits if entry.is_uuid]
-    meanings = len(direct) + bool(permits)
+    meanings = len({entry.title for entry in direct}) + bool(permits)
     if meanings == 1 and all(entry.kind >= Kind.RECOGNIZED for entry in direct + permits):
         return direct + permits
     return []
@@ -65,11 +66,23 @@ def _list_candidates(name: str, found: Candidates) -> None:
             note(f"    python -m aioredlock_c release {arguments}")
 
 
+def _subject(entry: Entry) -> str:
+    return entry.name if entry.role is None else f"{entry.title} ({entry.role.value})"
+
+
 def _report(entry: Entry, notification: Notification) -> str:
-    names = {"key": escape(entry.name), "owner": escape(entry.owner)}
+    names = {"key": escape(_subject(entry)), "owner": escape(entry.owner)}
     if notification.failure is not None:
         return _NOT_NOTIFIED.format(**names, failure=escape(notification.failure))
     return (FORCED if notification.delivered else _BROADCAST).format(**names)
+
+
+async def _clean_up(database: Database, released: Entry) -> None:
+    """Remove what else a reader or a writer has on the server."""
+    if released.role is Role.READER:
+        await remove_reader_id(database, released)
+    elif released.turn is not None and await revoke(database, released.turn) is Outcome.RELEASED:
+        await notify(database, released.turn)
 
 
 async def _release_all(database: Database, targets: list[Entry]) -> int:
@@ -79,6 +92,7 @@ async def _release_all(database: Database, targets: list[Entry]) -> int:
             outcome = await revoke(database, entry)
             if outcome is Outcome.RELEASED:
                 reports.append(_report(entry, await notify(database, entry)))
+                await _clean_up(database, entry)
             elif outcome is Outcome.CHANGED:
                 changed = True
                 note(
@@ -98,7 +112,7 @@ async def _release_all(database: Database, targets: list[Entry]) -> int:
 async def release(
     client: Redis, key: str, *, exact: bool = False, token: str | None = None, dry_run: bool = False
 ) -> int:
-    """Force-release a lock, or all permits of a semaphore.
+    """Force-release a lock, all holders of a ReadWriteLock, or all permits of a semaphore.
 
     Args:
         client: A client of the server, or of any cluster node.
@@ -128,8 +142,9 @@ async def release(
             note(f"{name}: left unchanged, because it is not recognized as a lock")
         if found.denied:
             note(f"Keys that this user may not read were skipped, such as '{next(iter(found.denied))}'.")
+        targets = [entry for entry in targets if entry.role is not Role.WAITING_WRITER]  # it enters next
         if dry_run and targets:
             for entry in targets:
-                print(escape(f"Would release {entry.name}, held by {entry.owner}: {entry.lease}"))
+                print(escape(f"Would release {entry.title}, held by {entry.owner}: {entry.lease}"))
             return EXIT_OK
         return await _release_all(database, targets)

@@ -12,6 +12,7 @@ from .database import Database
 from .entries import MAX_TOKEN_BYTES, MISSING, Entry, Kind, classify, read_entries
 from .node import Node, expect
 from .output import CommandError
+from .roles import assign_roles
 
 PAGE = 1000  # keys per SCAN; the script occupies the server for a few milliseconds
 
@@ -119,7 +120,7 @@ async def scan_locks(
                 reason = database.describe(next(iter(denied.values())))
             locks = {
                 entry.name: entry
-                for entry in page.entries + entries
+                for entry in await assign_roles(database, page.entries + entries)
                 if entry.kind >= Kind.POSSIBLE and entry.name not in seen
             }
             if locks:

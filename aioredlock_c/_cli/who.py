@@ -7,13 +7,14 @@ import json
 from redis.asyncio import Redis
 
 from .database import Database
-from .entries import Entry, Kind
+from .entries import Entry, Kind, Role
 from .lookup import look_up
 from .output import EXIT_FREE, EXIT_OK, Progress, escape, note
 from .scan import scan_locks
 
 
 def _as_json(entry: Entry, *, named: bool) -> str:
+    role = {} if entry.role is None else {"name": entry.lock_name, "role": entry.role.name.lower()}
     return json.dumps(
         {
             "key": entry.name,
@@ -22,6 +23,7 @@ def _as_json(entry: Entry, *, named: bool) -> str:
             "ttl_ms": entry.ttl_ms if entry.ttl_ms >= 0 else None,
             "age_seconds": entry.age,
             "waiting": entry.waiting,
+            **role,
         }
     )
 
@@ -33,7 +35,7 @@ def _as_line(entry: Entry) -> str:
         owner = "(unknown holder)"
     else:
         owner = "(possible lock, value hidden)"
-    return escape(f"{entry.name}  {owner}  {entry.lease}")
+    return escape(f"{entry.title}  {owner}  {entry.lease}")
 
 
 async def _show(database: Database, name: str, exact: bool, as_json: bool) -> int:
@@ -43,14 +45,19 @@ async def _show(database: Database, name: str, exact: bool, as_json: bool) -> in
         print("[" + ",\n ".join(_as_json(entry, named=True) for entry in held) + "]")
     elif held:
         for entry in held:
+            if entry.role is Role.WAITING_WRITER:
+                note(f"{entry.title}: {entry.owner} is the next {entry.lease}")
+                continue
             print(escape(entry.owner), flush=True)
-            note(f"{entry.name}: {entry.lease}")  # on stderr, so that $(...) captures only the holder
+            note(f"{entry.title}: {entry.lease}")  # on stderr, so that $(...) captures only the holder
             if entry.kind is Kind.CUSTOM:
                 note(f"{entry.name}: the value is either a custom token or application data")
     else:
         print("nobody")
     for key in sorted({entry.name for entry in found.entries} - {entry.name for entry in held}):
         note(f"{key}: this key exists, but is not recognized as a lock")
+    if found.denied and not held:
+        note(f"Keys that this user may not read were skipped, such as '{next(iter(found.denied))}'.")
     return EXIT_OK if held else EXIT_FREE
 
 

@@ -1,0 +1,163 @@
+"""`who` and `release` for locks that have several keys."""
+
+import asyncio
+import json
+
+import pytest
+import redis.asyncio
+from support.clusters import SLOTS, call
+from support.servers import HOST, running_server
+from support.waiting import aeventually, eventually
+
+from aioredlock_c import LockLostError, ReadWriteLock
+from aioredlock_c.__main__ import main as command_line
+
+
+@pytest.fixture(scope="module")
+def standalone(any_server):
+    with running_server(any_server.kind) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def cluster(any_server):
+    with running_server(any_server.kind, "--cluster-enabled", "yes", "--cluster-announce-ip", HOST) as server:
+        call(server, "CLUSTER ADDSLOTS", *range(SLOTS))
+        eventually(lambda: "cluster_state:ok" in call(server, "CLUSTER INFO"), 30)
+        yield server
+
+
+def exit_status(arguments):
+    try:
+        return command_line(arguments)
+    except SystemExit as error:
+        return error.code
+
+
+class Site:
+    """An empty server. Each of its clients queues like a process of its own."""
+
+    def __init__(self, server, is_cluster, name, capsys):
+        self.server, self.is_cluster, self.name, self.capsys = server, is_cluster, name, capsys
+        self.db, self.clients = server.admin(), []
+        self.db.flushall()
+
+    def client(self):
+        kind = redis.asyncio.RedisCluster if self.is_cluster else redis.asyncio.Redis
+        self.clients.append(kind(host=HOST, port=self.server.port))
+        return self.clients[-1]
+
+    def lock(self):
+        return ReadWriteLock(self.client(), self.name, lease=600, on_lost=lambda hold, error: None)
+
+    async def cli(self, *arguments, url=None):
+        status = await asyncio.to_thread(exit_status, [*arguments, "--url", url or self.server.url])
+        return status, *self.capsys.readouterr()
+
+    async def roles(self):
+        """Return the roles, on which a lookup and a listing must agree."""
+        results = [json.loads((await self.cli("who", *name, "--json"))[1]) for name in ([self.name], [])]
+        named, listed = (sorted((each["role"], each["name"]) for each in result) for result in results)
+        assert named == listed and all(name == self.name for _, name in named)
+        return [role for role, _ in named]
+
+    async def queued(self, pattern):
+        await aeventually(lambda: self.db.keys(f"*{pattern}*:arl-queue"))
+
+    def run(self, main):
+        async def whole():
+            try:
+                await asyncio.wait_for(main(), 60)
+            finally:
+                for client in self.clients:
+                    await (client.aclose() if hasattr(client, "aclose") else client.close())
+
+        asyncio.run(whole())
+
+
+@pytest.fixture(params=["standalone doc", "cluster doc", "cluster {shop}:doc"])
+def site(request, capsys):
+    kind, name = request.param.split()
+    server = request.getfixturevalue(kind)
+    if kind == "cluster" and server.admin().info()["redis_version"].startswith("6."):
+        pytest.skip("a cluster has queues from Redis 7 on")
+    return Site(server, kind == "cluster", name, capsys)
+
+
+async def assert_lost(hold):
+    await aeventually(lambda: not hold.is_locked())
+    with pytest.raises(LockLostError):
+        await hold.release()
+
+
+def test_readers_then_a_writer_then_a_reader(site):
+    async def main():
+        first, second, third, fourth = (site.lock() for _ in range(4))
+        readers = [await first.read.acquire(), await second.read.acquire()]
+        assert await site.roles() == ["reader", "reader"]
+        writer = asyncio.create_task(third.write.acquire())
+        await site.queued("readers")
+        late = asyncio.create_task(fourth.read.acquire())
+        await site.queued("turn")
+        await aeventually(lambda: len(site.db.keys("*readers:" + "?" * 32)) == 2)
+        assert (await site.cli("release", site.name, "--dry-run"))[1].count("Would release") == 2
+        assert await site.roles() == ["reader", "reader", "waiting_writer"]
+        status, out, err = await site.cli("who", site.name)
+        assert (status, len(out.splitlines())) == (0, 2)
+        assert "waiting for readers" in err.splitlines()[0] and "1 process waits" in err.splitlines()[0]
+        assert {line.split()[0] for line in (await site.cli("who"))[1].splitlines()} == {site.name}
+
+        assert (await site.cli("release", site.name, "--force"))[0] == 0
+        for reader in readers:
+            await assert_lost(reader)
+        await writer
+        await aeventually(lambda: not site.db.keys("*readers:" + "?" * 32))
+        assert await site.roles() == ["writer"] and not late.done()
+
+        assert (await site.cli("release", site.name, "--force"))[0] == 0
+        await (await late).release()
+        await assert_lost(writer.result())
+        assert await site.cli("who", site.name) == (1, "nobody\n", "")
+
+    site.run(main)
+
+
+def test_a_writer_that_also_reads(site):
+    async def main():
+        lock = site.lock()
+        holds = [await lock.write.acquire(), await lock.read.acquire()]
+        assert await site.roles() == ["reader", "writer_with_reader"]
+        assert (await site.cli("release", site.name, "--force"))[0] == 0
+        assert site.db.keys() == []
+        for hold in holds:
+            await assert_lost(hold)
+
+    site.run(main)
+
+
+def test_dead_readers_and_application_data_are_not_holders(standalone, capsys):
+    site = Site(standalone, False, "doc", capsys)
+    site.db.sadd("doc:arl-readers", "a" * 32, "b" * 32)
+    site.db.mset({"doc:arl-readers:" + "b" * 32: "data", "doc:arl-turn": "data", "other:arl-readers": "data"})
+
+    async def main():
+        assert await site.roles() == []
+        for name in "doc", "other":
+            assert (await site.cli("release", name, "--force"))[0] == 1
+        assert site.db.dbsize() == 4
+
+    site.run(main)
+
+
+def test_unreadable_readers_are_an_error(standalone, capsys):
+    site = Site(standalone, False, "doc", capsys)
+    call(standalone, "ACL SETUSER", "viewer", "on", ">sesame", "~*", "+get", "+pttl")
+    url = f"redis://viewer:sesame@{HOST}:{standalone.port}"
+
+    async def main():
+        assert await site.cli("who", "doc", url=url) == (1, "nobody\n", "")
+        async with site.lock().read:
+            status, out, err = await site.cli("who", "doc", url=url)
+        assert (status, out) == (2, "") and "cannot list the readers" in err
+
+    site.run(main)
