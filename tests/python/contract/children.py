@@ -21,7 +21,7 @@ _kept = []  # so that garbage collection is not what releases a lock
 
 
 def connect(subject, port):
-    return (redis if subject.threaded else redis.asyncio).Redis("127.0.0.1", port)
+    return (redis if subject.threaded else redis.asyncio).Redis(host="127.0.0.1", port=port)
 
 
 async def report_and_wait(value):

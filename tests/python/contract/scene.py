@@ -48,7 +48,9 @@ class Scene:
     def __init__(self, subject, *servers, connect=None):
         self.subject, self.servers, self.name = subject, servers, f"nightly-{uuid.uuid4().hex[:12]}"
         self.port, self.admin = servers[0].port, servers[0].admin()
-        self._connect = connect or (lambda module, port=self.port, **more: module.Redis(HOST, port, **more))
+        self._connect = connect or (
+            lambda module, port=self.port, **more: module.Redis(host=HOST, port=port, **more)
+        )
         self._clients, self._holders, self._spare_permits, self._spare_keys = [], [], [], []
 
     async def __aenter__(self):

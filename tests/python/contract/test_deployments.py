@@ -41,7 +41,7 @@ def assert_nothing_denied(server):
 def test_documented_acl_permissions(server_kind):
     with running_server(server_kind) as server:
         create_documented_user(server, cluster=False)
-        check_all(server, connect=lambda module: module.Redis(HOST, server.port, **CREDENTIALS))
+        check_all(server, connect=lambda module: module.Redis(host=HOST, port=server.port, **CREDENTIALS))
         assert_nothing_denied(server)
 
 
@@ -53,7 +53,10 @@ def test_cluster_with_documented_acl_permissions(any_server):
             call(node, "CONFIG SET", "cluster-node-timeout", 60_000)  # no failover on a busy machine
             create_documented_user(node, cluster=True)
         port = cluster.primaries[0].port
-        check_all(*cluster.primaries, connect=lambda module: module.RedisCluster(HOST, port, **CREDENTIALS))
+        check_all(
+            *cluster.primaries,
+            connect=lambda module: module.RedisCluster(host=HOST, port=port, **CREDENTIALS),
+        )
         for node in cluster.primaries:
             assert_nothing_denied(node)
 
@@ -77,11 +80,14 @@ def test_tls(store, tmp_path, monkeypatch):
     )  # else each connection parses the system's certificates
     options = {"ssl": True, "ssl_ca_certs": str(authority), "ssl_check_hostname": True}
     with proxy:
-        check_all(store, connect=lambda module: module.Redis(tls.NAME, proxy.port, **options))
+        check_all(store, connect=lambda module: module.Redis(host=tls.NAME, port=proxy.port, **options))
 
 
 def test_client_that_decodes_responses(store):
-    check_all(store, connect=lambda module: module.Redis(HOST, store.port, decode_responses=True, protocol=2))
+    check_all(
+        store,
+        connect=lambda module: module.Redis(host=HOST, port=store.port, decode_responses=True, protocol=2),
+    )
 
 
 def test_client_that_prefixes_keys(any_server):
@@ -94,7 +100,7 @@ def test_client_that_prefixes_keys(any_server):
                     words[index] = b"shop:" + self.get_encoder().encode(words[index])
                 return super().execute_command(verb, *words, **options)
 
-        return Prefixing(HOST, server.port, **CREDENTIALS)
+        return Prefixing(host=HOST, port=server.port, **CREDENTIALS)
 
     with running_server(any_server.kind) as server:
         # The server denies every key that has no prefix, or has it twice.
