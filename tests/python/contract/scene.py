@@ -38,25 +38,23 @@ class Scene:
 
     Args:
         servers: All that store keys. Clients connect to the first one.
-        connect: Creates a client instead, from the module `redis` or `redis.asyncio`.
+        clients: Existing ones to use instead: for the subject, its rivals and the spare permits.
 
     Attributes:
         client: The subject's client.
         other: The asyncio client of its rivals. It has its own connection, as another process would.
     """
 
-    def __init__(self, subject, *servers, connect=None):
+    def __init__(self, subject, *servers, clients=None):
         self.subject, self.servers, self.name = subject, servers, f"nightly-{uuid.uuid4().hex[:12]}"
         self.port, self.admin = servers[0].port, servers[0].admin()
-        self._connect = connect or (
-            lambda module, port=self.port, **more: module.Redis(host=HOST, port=port, **more)
-        )
+        self._given_clients = clients
         self._clients, self._holders, self._spare_permits, self._spare_keys = [], [], [], []
 
     async def __aenter__(self):
-        self.client, self.other = self.new_client(), self.new_client(threaded=False)
+        self.client, self.other, third = self._given_clients or map(self.new_client, (None, False, False))
         if self.subject.limit > 1:
-            semaphore = KINDS[self.subject.kind].create(self.new_client(threaded=False), self.name)
+            semaphore = KINDS[self.subject.kind].create(third, self.name)
             self._spare_permits = [await semaphore.acquire(TIMEOUT) for _ in range(self.subject.limit - 1)]
             self._spare_keys = self.keys()
             assert len(self._spare_keys) == self.subject.limit - 1
@@ -80,9 +78,9 @@ class Scene:
             await self._spare_permits.pop().release()
         self._spare_keys = []
 
-    def new_client(self, threaded=None, **options):
+    def new_client(self, threaded=None, port=None, **options):
         threaded = self.subject.threaded if threaded is None else threaded
-        self._clients.append(self._connect(redis if threaded else redis.asyncio, **options))
+        self._clients.append((redis if threaded else redis.asyncio).Redis(host=HOST, port=port or self.port, **options))
         return self._clients[-1]
 
     # ---- actions ----
@@ -171,9 +169,9 @@ class Scene:
 
 
 @contextlib.asynccontextmanager
-async def all_scenes(*servers, subjects=SELECTED, **options):
+async def all_scenes(server):
     async with contextlib.AsyncExitStack() as stack:
-        yield [await stack.enter_async_context(Scene(each, *servers, **options)) for each in subjects]
+        yield [await stack.enter_async_context(Scene(each, server)) for each in SELECTED]
 
 
 async def concurrently(check, scenes):

@@ -5,20 +5,33 @@ import re
 from pathlib import Path
 
 import pytest
+import redis.asyncio
+from support.client_kinds import close
 from support import tls
 from support.clusters import call, running_cluster
 from support.servers import HOST, running_server, start_server
 
-from contract.scene import Scene, all_scenes, concurrently
+from contract.scene import Scene
+from contract.subjects import SELECTED
 
 DOCS = Path(__file__).parents[3] / "docs"
 CREDENTIALS = {"username": "locks", "password": "password"}
 
 
-def check_all(*servers, connect, check=Scene.assert_takes_turns):
+def check_all(*servers, connect):
+    """The subjects share the clients, because those for TLS and for a cluster are slow to create."""
+
     async def main():
-        async with all_scenes(*servers, connect=connect) as scenes:
-            await concurrently(check, scenes)
+        clients = for_threads, for_tasks, *others = [connect(module) for module in (redis, *[redis.asyncio] * 3)]
+        try:
+            for subject in SELECTED:
+                print(subject)  # shown after a failure
+                own = for_threads if subject.threaded else for_tasks
+                async with Scene(subject, *servers, clients=(own, *others)) as scene:
+                    await scene.assert_takes_turns()
+        finally:
+            for client in clients:
+                await close(client)
 
     asyncio.run(main())
 
