@@ -1,0 +1,280 @@
+"""Semaphores with a board. Each client stands for a process; one behind a relay does not use the board."""
+
+import asyncio
+import gc
+
+import pytest
+import redis.asyncio
+from support.forms import done
+from support.proxied import proxy_before, via
+from support.servers import running_server
+from support.waiting import aeventually
+
+from aioredlock_c import LockLostError, Relay, Semaphore, aclose, stats, testing
+from aioredlock_c._primitives import permit_broker
+from aioredlock_c._primitives.board import Board, Demand
+from aioredlock_c._session.session import Session
+
+LIMIT, HUGE = 20, 10**9
+
+
+def semaphore(client, key, limit=LIMIT):
+    return Semaphore(client, key, limit, lease=300)
+
+
+async def fill(api, count=None):
+    return await asyncio.gather(*(api.acquire() for _ in range(count or api.limit)))
+
+
+async def release(permits):
+    await asyncio.gather(*(permit.release() for permit in permits))
+
+
+async def until_listening(server, key, processes=1, limit=LIMIT):
+    with server.admin() as admin:
+        await aeventually(
+            lambda: sum("arl:" in each for each in admin.hvals(f"{key}:arl-waiters-{limit}")) == processes
+        )
+
+
+@pytest.fixture
+def reports(monkeypatch):
+    """The claims of each script that is sent."""
+    sent, update = [], Board.update
+
+    def recording(self, process_id, claims, demand):
+        sent.append(claims)
+        return update(self, process_id, claims, demand)
+
+    monkeypatch.setattr(Board, "update", recording)
+    return sent
+
+
+@pytest.mark.wall_clock  # claims must not expire
+def test_commands_do_not_grow_with_the_limit(run, server, key):
+    async def main(other):
+        held = await fill(semaphore(other, key, 200))
+        assert len({permit.name for permit in held}) == stats(other)["tries"] == 200
+        with proxy_before(server) as proxy:
+            async with via(proxy) as client:
+                api = semaphore(client, key, 200)
+                assert await api.acquire(0) is None and await api.locked()
+                proxy.requests.clear()
+                assert await api.acquire(0) is None
+                assert len(proxy.requests) <= 2
+                await held.pop(77).release()
+                proxy.requests.clear()
+                assert await api.acquire(0)
+                assert len(proxy.requests) <= 3
+                await api.release()
+                assert not await api.locked()
+                await release(held)
+        assert not await other.keys(f"{key}*")
+
+    run(main, server)
+
+
+def test_a_short_hold_of_an_idle_semaphore_needs_no_board(run, any_server, key, reports, monkeypatch):
+    monkeypatch.setattr(permit_broker, "BOARD_TICK", 60)
+
+    async def main(client):
+        for _ in range(5):
+            async with semaphore(client, key):
+                pass
+        assert stats(client)["tries"] == 5 and not reports
+
+    run(main, any_server)
+
+
+@pytest.mark.parametrize("limit", [3, LIMIT])
+def test_stats_count_each_call_once(form, key, limit):
+    async def main(client):
+        api = form.Semaphore(client, key, limit, lease=300)
+        held = [await done(api.acquire()) for _ in range(limit)]
+        assert await done(api.acquire(0)) is None
+        waiter = form.elsewhere(api.acquire)
+        await aeventually(lambda: stats(client)["waiting_now"] == 1)
+        for permit in held:
+            await done(permit.release())
+        await done((await waiter).release())
+        names = "acquired", "released", "given_up", "waiting_now", "held_now"
+        assert [stats(client)[name] for name in names] == [limit + 1, limit + 1, 1, 0, 0]
+
+    form.run(main)
+
+
+@pytest.mark.wall_clock
+def test_processes_take_turns_and_tasks_keep_their_order(run, server, key):
+    async def main(client):
+        held, waiters = await fill(semaphore(client, key)), []
+        async with via(server) as first, via(server) as second:
+            for count, each in enumerate((first, second), 1):
+                waiters += [asyncio.create_task(semaphore(each, key).acquire()) for _ in range(2)]
+                await until_listening(server, key, count)
+                assert stats(each)["queued_now"] <= 1
+            for index in 0, 2, 1, 3:
+                await held.pop(0).release()
+                held.append(await asyncio.wait_for(waiters[index], 3))  # sooner than a lost offer expires
+            await release(held)
+
+    run(main, server)
+
+
+def test_a_process_without_a_channel_fetches_its_offers(run, any_server, key, monkeypatch):
+    monkeypatch.setattr(Session, "listen_for_offers", lambda *_: 0)
+
+    async def main(client):
+        api = semaphore(client, key)
+        held = await fill(api)
+        async with via(any_server) as other:
+            waiter = asyncio.create_task(semaphore(other, key).acquire())
+            while not await client.llen(f"{key}:arl-line-{LIMIT}"):
+                assert not waiter.done()
+            later = asyncio.create_task(api.acquire())
+            await held.pop().release()
+            await (await waiter).release()
+            await release([*held, await later])
+
+    run(main, any_server)
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize("end", ["release", "collected", "aclose", "deleted"])
+def test_every_end_of_a_hold_is_reported(run, any_server, key, reports, monkeypatch, end):
+    monkeypatch.setattr(permit_broker, "UPDATES_PER_CLAIM", 0.01)
+
+    async def main(client):
+        api = semaphore(client, key)
+        permit = await api.acquire()
+        await aeventually(lambda: reports)
+        if end == "release":
+            api.release()
+        elif end == "collected":
+            del api, permit
+            gc.collect()
+        elif end == "aclose":
+            await aclose(client)
+        else:
+            await client.delete(permit.name)
+            with pytest.raises(LockLostError):
+                await permit.extend(1)
+        await aeventually(lambda: list(reports[-1].values()) == [0])
+        await aclose(client)
+
+    run(main, any_server)
+
+
+def test_the_permits_of_a_crashed_process_return(run, any_server, key):
+    async def main(client):
+        api, numbers = semaphore(client, key), range(1, LIMIT + 1)
+        await Board.of(api._arl_permits(key)).update("crashed", dict.fromkeys(numbers, 0.1), Demand(5, 0, 2))
+        for number in numbers:
+            await client.set(f"{key}:permit-{number}", "crashed", px=100)
+        await release(await fill(api))
+
+    run(main, any_server)
+
+
+@pytest.mark.wall_clock
+@pytest.mark.parametrize("limit", [LIMIT, LIMIT + 1])
+def test_holders_that_do_not_use_the_board(run, any_server, key, limit):
+    async def main(client):
+        async with via(any_server) as other:
+            held = await fill(
+                semaphore(Relay(other.execute_command) if limit == LIMIT else other, key, limit)
+            )
+            held.sort(key=lambda permit: int(permit.name.rpartition("-")[2]))
+            api = semaphore(client, key)
+            assert await api.acquire(0) is None and await api.locked()
+            await held.pop(15).release()
+            assert not await api.locked()
+            held.append(await api.acquire(0))
+            waiter = asyncio.create_task(api.acquire())
+            await until_listening(any_server, key)
+            await held.pop(7).release()
+            await release([*held, await waiter])
+
+    run(main, any_server)
+
+
+@pytest.mark.mutual_exclusion
+def test_the_limit_holds_while_the_board_is_deleted(run, any_server, key):
+    inside = set()
+
+    async def user(api, role):
+        for _ in range(3):
+            async with api as permit:
+                assert permit.name not in inside and len(inside) < LIMIT
+                inside.add(permit.name)
+                await api.redis.delete(f"{key}:arl-{role}-{LIMIT}")
+                inside.remove(permit.name)
+
+    async def main(client):
+        async with via(any_server) as other:
+            shared = semaphore(client, key), semaphore(other, key)
+            roles = ["bell", "board", "line", "waiters"]
+            await asyncio.gather(*(user(api, role) for api in shared for role in roles * 6))
+            await asyncio.gather(aclose(client), aclose(other))
+            await client.delete(*(f"{key}:arl-{role}-{LIMIT}" for role in roles))
+
+    run(main, any_server)
+
+
+def test_a_huge_limit_under_the_test_double(form):
+    async def main(client):
+        with testing.server() as server:
+            api = form.Semaphore(client, "api", HUGE)
+            server.take("api")
+            assert await done(api.locked())
+            assert await done(api.acquire(0)) is None and await done(api.acquire(60)) is None
+            server.free("api")
+            async with form.block(api):
+                assert server.holds("api") and not await done(api.locked())
+
+    form.run(main)
+
+
+@pytest.mark.parametrize("relayed", [False, True])
+def test_a_huge_limit_through_an_outage(run, any_server, key, relayed):
+    async def main():
+        with proxy_before(any_server) as proxy:
+            async with via(proxy, retry=None) as client:
+                api = semaphore(Relay(client.execute_command) if relayed else client, key, HUGE)
+                proxy.refuse()
+                waiters = asyncio.create_task(fill(api, 30))
+                for seconds in 0, 0.1:
+                    with pytest.raises((redis.ConnectionError, redis.TimeoutError)):
+                        await api.acquire(seconds)
+                proxy.accept()
+                held = await waiters
+                assert not await api.locked()
+                await release(held)
+                await aclose(api.redis)
+
+    run(main)
+
+
+def test_without_the_permissions_for_a_board(run, any_server, caplog):
+    async def main(client):
+        await release(await fill(semaphore(client, "api", HUGE), 30))
+        api = semaphore(client, "api")
+        held = await fill(api)
+        assert await api.acquire(0) is None and await semaphore(client, "api").locked()
+        await release(held)
+
+    with running_server(any_server.kind) as server:
+        server.admin().execute_command("ACL", "SETUSER", "default", "-@sortedset")
+        run(main, server)
+        assert not server.admin().keys()
+    assert caplog.text.count("one by one") == 1
+
+
+def test_an_exhausted_connection_pool_does_not_block_permits(run, any_server, key, monkeypatch):
+    monkeypatch.setattr(permit_broker, "MAX_PROBES", 0)
+
+    async def main(client):
+        async with client.pubsub() as occupier:
+            await occupier.subscribe(key)
+            await release(await fill(semaphore(client, key)))
+
+    run(main, any_server, max_connections=1)
