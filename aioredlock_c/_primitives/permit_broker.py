@@ -164,7 +164,7 @@ class Broker:
         if not self._is_usable():
             return
         if now >= self._renew_at:
-            self._renew_at = math.inf
+            self._renew_at = now + self.board.claim_time / UPDATES_PER_CLAIM
             self._claims.renew_all()
         self._claims.report_unreported()
         if self._registered.queued and not 0 < self._channel() == self._registered.channel:

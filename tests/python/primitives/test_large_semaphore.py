@@ -164,6 +164,26 @@ def test_every_end_of_a_hold_is_reported(run, any_server, key, reports, monkeypa
     run(main, any_server)
 
 
+def test_the_claim_on_an_offered_permit_is_renewed(run, any_server, key, reports, monkeypatch):
+    async def main(client):
+        held = await fill(semaphore(client, key))
+        async with via(any_server) as other:
+            api = semaphore(other, key)
+            waiter = asyncio.create_task(api.acquire())
+            await until_listening(any_server, key)
+            broker = permit_broker.broker_of(Board.of(api._arl_permits(key)))
+            monkeypatch.setattr(permit_broker, "UPDATES_PER_CLAIM", 50)
+            broker._renew_at = 0  # a renewal is due while there is nothing to renew
+            await aeventually(lambda: broker._renew_at)
+            await release(held)
+            await waiter
+            reports.clear()
+            await aeventually(lambda: any(reports))
+            await api.release()
+
+    run(main, any_server)
+
+
 def test_the_permits_of_a_crashed_process_return(run, any_server, key):
     async def main(client):
         api, numbers = semaphore(client, key), range(1, LIMIT + 1)
