@@ -20,6 +20,7 @@ HOST = "127.0.0.1"
 LEASE = 300  # seconds, so that no renewal is counted
 WAITERS = 100
 SAMPLES = 10
+BATCH = 100  # permits that are acquired or released together
 POLL_INTERVAL = 0.1  # seconds, as in redis-py's lock
 
 ENTER = """
@@ -112,7 +113,9 @@ async def costs(kind: str, port: int, limit: int, seconds: float) -> dict[str, f
         opened(kind, listener.sockets[0].getsockname()[1], limit) as measured,
         opened(kind, port, limit) as other,
     ):
-        held = [await take(other) for _ in range(limit)]
+        held: list[Permit] = []
+        while len(held) < limit:
+            held += await asyncio.gather(*(take(other) for _ in range(min(limit - len(held), BATCH))))
         await measured.acquire(blocking=False)  # connects
         last = refusal = 0
         for _ in range(SAMPLES):
@@ -137,17 +140,27 @@ async def costs(kind: str, port: int, limit: int, seconds: float) -> dict[str, f
         before = proxy.commands
         await asyncio.sleep(seconds)
         commands = (proxy.commands - before) / seconds
-        for permit in held:
-            await permit.release()
+        for first in range(0, limit, BATCH):
+            await asyncio.gather(*(permit.release() for permit in held[first : first + BATCH]))
         for waiter in asyncio.as_completed(waiters):
             await (await waiter).release()
     return {"last": last / SAMPLES, "refusal": refusal / SAMPLES, "memory": memory, "commands": commands}
 
 
-async def occupy(
-    kind: str, port: int, limit: int, tasks: int, hold: float, start: float, end: float
-) -> float:
-    """Hold permits for about `hold` seconds each. Return the seconds held between two `time.monotonic()` values."""
+async def common_moment(port: int, processes: int) -> float:
+    """Wait until all processes have started, and return the same `time.monotonic()` value in each."""
+    async with Redis(host=HOST, port=port) as client:
+        if await client.incr("ready") == processes:
+            await client.set("moment", time.monotonic())
+        while (moment := await client.get("moment")) is None:
+            await asyncio.sleep(0.01)
+        return float(moment)
+
+
+async def occupy(kind: str, port: int, limit: int, processes: int, hold: float, seconds: float) -> float:
+    """Hold permits for about `hold` seconds each. Return the time held during `seconds`, after a warm-up."""
+    start = await common_moment(port, processes) + seconds / 2
+    end, tasks = start + seconds, 2 * limit // processes
 
     async def user(semaphore: AnySemaphore) -> float:
         total = 0.0

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 from benchmarks.bench import Bench, Check, Row
@@ -34,12 +33,11 @@ def run(bench: Bench) -> Row:
 
 def measure(bench: Bench, kind: str, limit: int) -> dict[str, float]:
     """Return the FIGURES. Over-subscribed means twice as many tasks as permits."""
-    warm_up, seconds = (1, 1) if bench.quick else (3, 6)
+    seconds = 1 if bench.quick else 6
     with bench.server("free") as server, ThreadPoolExecutor(PROCESSES) as threads:
         costs = bench.worker(
             "permits:costs", "free", kind=kind, port=server.port, limit=limit, seconds=seconds
         )
-        start = time.monotonic() + warm_up
         workers = [
             threads.submit(
                 bench.worker,
@@ -48,10 +46,9 @@ def measure(bench: Bench, kind: str, limit: int) -> dict[str, float]:
                 kind=kind,
                 port=server.port,
                 limit=limit,
-                tasks=2 * limit // PROCESSES,
+                processes=PROCESSES,
                 hold=HOLD_SECONDS[limit],
-                start=start,
-                end=start + seconds,
+                seconds=seconds,
             )
             for _ in range(PROCESSES)
         ]
