@@ -180,10 +180,10 @@ def test_the_architecture_page_lists_each_file() -> None:
 FLOORS = [
     {"__main__"},
     {"demo", "holders", "testing"},
-    {"_cli"},
+    {"_cli", "_memory_store"},
     {"__init__", "sync"},
     {"watching"},
-    {"reentrant", "semaphore"},
+    {"decorator", "reentrant", "semaphore"},
     {"base", "hold", "lock", "redisson"},
     {"_api"},
     {"_portal"},
