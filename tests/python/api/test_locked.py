@@ -1,0 +1,262 @@
+"""The `locked` decorator."""
+
+from __future__ import annotations  # FastAPI must resolve these annotations through the wrapper
+
+import asyncio
+import contextlib
+import dataclasses
+import functools
+import inspect
+import re
+import signal
+import sys
+import textwrap
+from datetime import date
+from pathlib import Path
+from unittest import mock
+
+import pytest
+import redis
+from support.forms import done
+from support.waiting import aeventually, eventually, iterations
+
+from aioredlock_c import LockLostError, LockNotAcquiredError, locked, sync, testing
+
+
+@dataclasses.dataclass
+class Order:
+    id: object
+
+
+@pytest.fixture
+def locks():
+    with testing.server() as server:
+        yield server
+
+
+def in_form(form, function):
+    @functools.wraps(function)
+    async def coroutine(*args, **kwargs):
+        return await done(function(*args, **kwargs))
+
+    return function if form.threaded else coroutine
+
+
+# ---- keys ----
+
+
+@pytest.mark.parametrize(
+    ("template", "value", "name"),
+    [
+        ("{value}:{width}", None, "None:3"),
+        ("{value.id}", Order(7), "7"),
+        ("{value[id]}", {"id": 7, "tags": {1, 2}}, "7"),
+        ("{value:0{width}}", 7, "007"),
+        ("{value:%Y-%m}", date(2030, 1, 2), "2030-01"),
+        ("{{tag}}:{{{value}}}", 7, "{tag}:{7}"),
+        ("{value}", "<a at 0x12345678>", "<a at 0x12345678>"),
+        ("{rest[self]!r}", 7, "'me'"),
+    ],
+)
+def test_names(locks, template, value, name):
+    function = sync.locked(None, template)(lambda value, /, width=3, **rest: locks.holds(name))
+    assert function(value, self="me")
+
+
+@pytest.mark.parametrize(
+    "value", [object(), [object()], in_form, {"a"}, {1: [frozenset("ab")]}, Order({"a"})]
+)
+def test_a_field_that_differs_between_processes(locks, value):
+    with pytest.raises(TypeError, match="different lock"):
+        sync.locked(None, "{value}")(lambda value: None)(value)
+
+
+def test_the_client_and_the_key_can_be_functions(form, key):
+    clients = []
+    decorator = form.locked(clients.pop, lambda number: f"{key}{number}".encode(), lease=600)
+    function = decorator(in_form(form, lambda number: form.admin.ttl(f"{key}{number}")))
+
+    async def main(client):
+        clients.extend([client, client])
+        assert await done(function(1)) > 100 and await done(function(number=2)) > 100
+        assert not clients
+
+    form.run(main)
+
+
+def test_methods_and_metadata(locks):
+    client = mock.Mock()
+
+    class Cart:
+        id = 7
+
+        @sync.locked(client, "{self.id}")
+        def method(self, name: str = "7") -> bool:
+            """Documented."""
+            return locks.holds(name)
+
+        @classmethod
+        @locked(client, "{cls.__name__}")
+        async def class_method(cls):
+            return locks.holds("Cart")
+
+    assert Cart().method() and asyncio.run(Cart.class_method()) and not client.called
+    assert inspect.iscoroutinefunction(Cart.class_method)
+    assert (Cart.method.__name__, Cart.method.__doc__) == ("method", "Documented.")
+    assert str(inspect.signature(Cart().method)) == "(name: 'str' = '7') -> 'bool'"
+    with pytest.raises(TypeError, match="Cart.method.*too many"):
+        Cart().method(1, 2)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
+def test_an_annotation_that_is_not_defined_yet(locks):
+    source = "@sync.locked(None, '{a}')\ndef f(a: Later): return a\nassert f(1) == 1"
+    exec(compile(source, "<test>", "exec", dont_inherit=True), {"sync": sync})
+
+
+# ---- invalid arguments ----
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error", "text"),
+    [
+        *(({"key": key}, ValueError, "key") for key in ("", "{b}", "{}", "{0}", "{a", "{a!x}", "{a:{b}}")),
+        ({"key": None}, TypeError, "key"),
+        ({"key": done}, TypeError, "key"),
+        ({"redis": done}, TypeError, "redis"),
+        ({"redis": "redis://localhost"}, TypeError, "redis"),
+        ({"skip": "no"}, TypeError, "skip"),
+        ({"skip": True, "blocking": True}, ValueError, "never skip"),
+        ({"lease": 1, "timeout": 1}, ValueError, "lease"),
+        ({"wait": 1}, TypeError, "blocking_timeout"),
+        ({"on_lost": 1}, TypeError, "on_lost"),
+    ],
+)
+def test_invalid_arguments_raise_when_decorating(form, arguments, error, text):
+    with pytest.raises(error, match=text):
+        form.locked(**{"redis": lambda: 1 / 0, "key": "k", **arguments})(in_form(form, lambda a: None))
+
+
+def test_functions_that_would_run_without_the_lock(form, locks):
+    def generator():
+        yield
+
+    async def async_generator():
+        yield
+
+    other_form = done if form.threaded else in_form
+    manager = contextlib.contextmanager(generator)
+    for function in generator, async_generator, manager, other_form, classmethod(done), Order, None:
+        with pytest.raises(TypeError):
+            form.locked(None, "k")(function)
+    with pytest.raises(TypeError, match="returns a coroutine"):
+        sync.locked(None, "k")(lambda: done(1))()
+
+
+# ---- calls ----
+
+
+@pytest.mark.parametrize("options", [{}, {"blocking_timeout": 30}])
+def test_skip_applies_only_to_its_own_busy_lock(form, locks, options):
+    inner = form.locked(None, "inner", blocking=False)(in_form(form, lambda: "ran"))
+    outer = form.locked(None, "outer", skip=True, default="skipped", **options)(inner)
+
+    async def main(_):
+        assert await done(outer()) == "ran"
+        locks.take("inner")
+        with pytest.raises(LockNotAcquiredError, match="inner"):
+            await done(outer())
+        assert not locks.holds("outer")
+        locks.take("outer")
+        assert await done(outer()) == "skipped"
+        locks.down()
+        with pytest.raises(redis.ConnectionError):
+            await done(outer())
+
+    form.run(main)
+
+
+def test_a_loss_and_recursion(form, key):
+    async def main(client):
+        waiting, skipping = form.locked(client, key), form.locked(client, key, skip=True)
+        delete = in_form(form, lambda: form.admin.delete(key))
+        with pytest.raises(LockLostError):
+            await done(skipping(delete)())
+        with pytest.raises(RuntimeError, match="RLock"):
+            await done(waiting(waiting(delete))())
+        assert await done(waiting(skipping(delete))()) is None
+
+    form.run(main)
+
+
+def test_cancellation_at_every_step(run, locks):
+    function = locked(None, "k", lease=600)(iterations)
+
+    async def main():
+        for steps in range(1000):
+            await function(0)
+            task = asyncio.create_task(function(2))
+            await iterations(steps)
+            if not task.cancel():
+                return task.result()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+            await aeventually(lambda: not locks.holds("k"))
+        pytest.fail("the call never ends")
+
+    run(main)
+
+
+def test_a_signal_in_the_function(any_server, key):
+    with redis.Redis(port=any_server.port) as client:
+        with pytest.raises(KeyboardInterrupt):
+            sync.locked(client, key, skip=True)(signal.raise_signal)(signal.SIGINT)
+        eventually(lambda: not client.exists(key))
+
+
+# ---- frameworks ----
+
+
+async def post(api, path, **options):
+    httpx = pytest.importorskip("httpx")
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(api), base_url="http://test") as client:
+        return (await client.post(path, **options)).json()
+
+
+def test_fastapi_resolves_string_annotations(form, locks):
+    api = pytest.importorskip("fastapi").FastAPI()
+
+    def ship(order: Order, day: date) -> Order:
+        return Order(locks.holds("7:2030"))
+
+    api.post("/{day}")(form.locked(None, "{order.id}:{day.year}")(in_form(form, ship)))
+    assert asyncio.run(post(api, "/2030-01-02", json={"id": 7})) == {"id": True}
+
+
+def test_the_examples_of_the_guide(run, any_server):
+    pytest.importorskip("fastapi")
+    pytest.importorskip("celery")
+    page = (
+        (Path(__file__).parents[3] / "docs/decorator.rst")
+        .read_text()
+        .replace("redis://localhost", any_server.url)
+    )
+    guide = {"__name__": "guide"}
+    exec("".join(map(textwrap.dedent, re.findall(r"code-block:: python\n\n((?:   .*\n|\n)+)", page))), guide)
+
+    async def main():
+        async with guide["redis"] as client, guide["lifespan"](guide["api"]):
+            assert (await guide["refresh"](7), await guide["clean_up"]()) == ("refreshed 7", 42)
+            assert await post(guide["api"], "/orders/7/ship") == {"status": "shipped"}
+            async with client.lock("cleanup"), client.lock("order:7"):
+                assert await guide["clean_up"]() == 0
+                assert await post(guide["api"], "/orders/7/ship") == {"status": "busy"}
+
+    run(main)
+    with guide["sync_redis"] as client, guide["app"]:
+        task = guide["import_orders"]
+        assert task.apply(["north"]).get() == "imported north"
+        with pytest.raises(TypeError, match="shop"):
+            task.delay()
+        with pytest.raises(TypeError, match="directly above"):
+            sync.locked(client, "k")(task)
