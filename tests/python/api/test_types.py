@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -9,7 +10,7 @@ import pytest
 import redis
 from redis.asyncio import Redis
 
-from aioredlock_c import Lock, LockLostError, Redisson, Semaphore, sync
+from aioredlock_c import Lock, LockLostError, Redisson, Semaphore, locked, sync
 
 if TYPE_CHECKING:
     from typing_extensions import assert_type
@@ -98,3 +99,35 @@ def test_attributes_have_types() -> None:
     assert lock.timeout == 5
     with pytest.raises(TypeError):
         threaded.timeout = "5"  # type: ignore[assignment]
+
+
+def test_locked_keeps_the_types_of_a_function() -> None:
+    async def fetch(number: int) -> str:
+        return ""
+
+    def get_client() -> redis.Redis:
+        return redis.Redis(port=1)
+
+    class Cart:
+        @sync.locked(get_client, "k", on_lost=lambda lock, error: lock.remaining())
+        def total(self, *, tax: bool) -> int:
+            return 0
+
+        @classmethod
+        @sync.locked(get_client(), lambda cls: "k", skip=True, default="busy")
+        def count(cls) -> int:
+            return 0
+
+    async def main(skip: bool) -> None:
+        assert_type(await asyncio.create_task(locked(CLIENT, "k", lease=5)(fetch)(number=1)), str)
+        assert_type(await locked(lambda: CLIENT, "k", skip=skip)(fetch)(1), str | None)
+        assert_type(await locked(CLIENT, "k", skip=True, default=0)(fetch)(1), str | int)
+        assert_type(Cart().total(tax=True), int)
+        assert_type(Cart.count(), int | str)
+        await locked(CLIENT, "k")(fetch)("1")  # type: ignore[arg-type]
+        Cart().total()  # type: ignore[call-arg]
+        locked(CLIENT, "k")(get_client)  # type: ignore[arg-type]
+        locked(CLIENT, "k", timeuot=5)  # type: ignore[call-overload]
+        sync.locked(get_client, "k", on_lost="cancel")  # type: ignore[call-overload]
+
+    assert callable(main)
