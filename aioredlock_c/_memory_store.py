@@ -89,6 +89,11 @@ class MemoryStore:
             readers = set(map(self._get, self._reader_keys(name))) - {None}
             return bool((readers or set(map(self._get, self._exclusive_keys(name)))) - {None, TAKEN})
 
+    def is_taken(self, key: str) -> bool:
+        """Return whether the test holds a key."""
+        with self._mutex:
+            return self._get(key) == TAKEN
+
     def taken_keys(self) -> list[str]:
         """Return the keys that the test holds."""
         with self._mutex:
@@ -173,7 +178,7 @@ class MemoryStore:
         for verb, reader, uuid in zip(requests[::3], requests[1::3], requests[2::3], strict=True):
             if verb == "ENTER" and (self._get(writer_key) is None or self._has_uuid(writer_key, uuid)):
                 readers.add(reader)
-            elif verb != "CHECK":
+            elif verb == "LEAVE":
                 readers.discard(reader)
             results.append("1" if reader in readers else "0")
         return results
