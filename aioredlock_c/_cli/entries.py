@@ -33,6 +33,7 @@ _REDIS_PY_FORMAT = re.compile(rb"[0-9a-f]{12}[14][0-9a-f]{3}[89ab][0-9a-f]{15}")
 _LOCK_NAME = re.compile(rf"\A{re.escape(REDISSON_PREFIX)}|{re.escape(PERMIT_INFIX)}[0-9]+\Z")
 _RELATED = r"(?s)(?:(?P<name>.+):arl-|\{(?P<tag>[^}]+)\}:arl\.)"  # the inverse of `related_key`
 READ_WRITE_KEY = re.compile(rf"{_RELATED}(?:{TURN}|{READERS}:(?P<reader>[0-9a-f]{{32}}))")
+_SEMAPHORE_BELL = re.compile(rf"{_RELATED}bell-[0-9]+")  # looks like a lock, but has no holder
 _NUMBER_OR_PROSE = re.compile(rb"\A-?\d*(\.\d+)?\Z|[\x00- ]")
 
 
@@ -140,7 +141,9 @@ async def classify(database: Database, entries: Sequence[Entry]) -> None:
     """Fill in each entry's kind and, where the server provides them, its holder, age and queue length."""
     ours = []
     for entry in entries:
-        if len(entry.value) <= MAX_TOKEN_BYTES and _OUR_FORMAT.fullmatch(entry.value):
+        if _SEMAPHORE_BELL.fullmatch(entry.name):
+            entry.kind = Kind.DATA
+        elif len(entry.value) <= MAX_TOKEN_BYTES and _OUR_FORMAT.fullmatch(entry.value):
             ours.append(entry)
         else:
             entry.kind = _kind_of_foreign(entry)

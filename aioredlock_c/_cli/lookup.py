@@ -12,6 +12,7 @@ from .._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, related_key
 from .database import Database
 from .entries import Entry, Kind, read_entries
 from .output import CommandError
+from .permit_waiters import count_waiters
 from .roles import assign_roles, read_parts
 from .scan import count_keys, scan_keys
 
@@ -101,6 +102,7 @@ async def look_up(database: Database, name: str, exact: bool = False) -> Candida
         except NoPermissionError as error:
             denied_readers[related_key(name, READERS, database.is_cluster) or name] = error
         await _add_permits(database, name, found)
+        await count_waiters(database, found.permits)
     if found.denied and not any(entry.kind >= Kind.POSSIBLE for entry in found.entries):
         key = name if name in found.denied else next(iter(found.denied))
         hint = "" if exact else "; grant access, or give the lock's full key with --exact"

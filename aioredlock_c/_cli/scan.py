@@ -12,6 +12,7 @@ from .database import Database
 from .entries import MAX_TOKEN_BYTES, MISSING, Entry, Kind, classify, read_entries
 from .node import Node, expect
 from .output import CommandError
+from .permit_waiters import PERMIT_KEY, count_waiters
 from .roles import assign_roles
 
 PAGE = 1000  # keys per SCAN; the script occupies the server for a few milliseconds
@@ -109,6 +110,7 @@ async def scan_locks(
     nodes = await database.primaries()
     total = await count_keys(nodes)
     seen: set[str] = set()
+    permits: list[Entry] = []  # yielded last, because their waiters can only be counted then
     scanned, denied_count, reason = 0, 0, ""
     for node in nodes:
         async for page in _pages(database, node, database.encode(pattern)):
@@ -123,12 +125,16 @@ async def scan_locks(
                 for entry in await assign_roles(database, page.entries + entries)
                 if entry.kind >= Kind.POSSIBLE and entry.name not in seen
             }
+            seen.update(locks)
+            permits += [locks.pop(name) for name in list(locks) if PERMIT_KEY.fullmatch(name)]
             if locks:
-                seen.update(locks)
                 yield list(locks.values())
             scanned += PAGE
             if on_progress is not None:
                 on_progress(scanned, total)
+    if permits:
+        await count_waiters(database, permits)
+        yield permits
     if denied_count:
         raise CommandError(
             f"the list is incomplete: {denied_count:,} of the keys could not be read ({reason}); "

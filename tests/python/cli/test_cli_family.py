@@ -9,7 +9,7 @@ from support.clusters import SLOTS, call
 from support.servers import HOST, running_server
 from support.waiting import aeventually, eventually
 
-from aioredlock_c import LockLostError, ReadWriteLock
+from aioredlock_c import LockLostError, ReadWriteLock, Semaphore
 from aioredlock_c.__main__ import main as command_line
 
 
@@ -131,6 +131,25 @@ def test_a_writer_that_also_reads(site):
         assert site.db.keys() == []
         for hold in holds:
             await assert_lost(hold)
+
+    site.run(main)
+
+
+def test_a_large_semaphore(site):
+    async def main():
+        full, other = (Semaphore(site.client(), site.name, 20, lease=600) for _ in range(2))
+        permits = [await full.acquire() for _ in range(20)]
+        waiter = asyncio.create_task(other.acquire())
+        await site.queued("bell")
+        for name in [site.name], []:
+            shown = json.loads((await site.cli("who", *name, "--json"))[1])
+            assert {each["key"]: each["waiting"] for each in shown} == {permit.name: 1 for permit in permits}
+        (bell,) = site.db.keys("*bell-20")
+        assert (await site.cli("release", bell, "--force", "--exact"))[0] == 1
+        assert (await site.cli("release", site.name, "--force"))[1].count("is free now") == 20
+        for permit in permits:
+            await assert_lost(permit)
+        await (await waiter).release()
 
     site.run(main)
 
