@@ -41,6 +41,10 @@ class WriterHold(InnerHold):
         super().abandon()
         self.turn.abandon()
 
+    def _on_collected(self) -> None:
+        del self.turn  # a recorded ResourceWarning keeps this object alive, but must not keep the turn held
+        super()._on_collected()
+
 
 class ReaderHold(RelatedHold):
     """A reader's own key, and its ID in the set of readers. The ID is removed only after the hold has ended."""

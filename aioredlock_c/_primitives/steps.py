@@ -56,6 +56,17 @@ async def run_steps(algorithm: Callable[[Steps], Awaitable[T]], owner: Owner, wa
             return result
 
 
+async def _in_own_task(request: Awaitable[T]) -> T:
+    """Await a command of the client. redis-py uses `wait_for`, which can swallow a cancellation before Python 3.12."""
+    task = asyncio.ensure_future(request)
+    task.add_done_callback(lambda _: task.cancelled() or task.exception())  # the caller may have left by then
+    try:
+        await asyncio.wait([task])
+    finally:
+        task.cancel()
+    return task.result()
+
+
 class Steps:
     """The keys that an acquisition has taken so far, and the time that it has left."""
 
@@ -140,7 +151,7 @@ class Steps:
             self.ensure_held()
             try:
                 async with timeout(self._reply_timeout()):
-                    return await send()
+                    return await _in_own_task(send())
             except asyncio.TimeoutError:
                 text = f"lock {hold.key!r}: the server did not answer in time"
                 raise errors_of(type(hold.redis)).TimeoutError(text) from None
