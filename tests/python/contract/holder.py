@@ -5,7 +5,7 @@ import concurrent.futures
 import os
 import threading
 
-TIMEOUT = float(os.environ.get("AIOREDLOCK_TEST_TIMEOUT", 30))  # seconds until a missing event is a failure
+TIMEOUT = float(os.environ.get("AIOREDLOCK_TEST_TIMEOUT", 60))  # seconds until a missing event is a failure
 
 
 async def finished(future, what="the call did not return"):

@@ -80,7 +80,9 @@ class Scene:
 
     def new_client(self, threaded=None, port=None, **options):
         threaded = self.subject.threaded if threaded is None else threaded
-        self._clients.append((redis if threaded else redis.asyncio).Redis(host=HOST, port=port or self.port, **options))
+        self._clients.append(
+            (redis if threaded else redis.asyncio).Redis(host=HOST, port=port or self.port, **options)
+        )
         return self._clients[-1]
 
     # ---- actions ----

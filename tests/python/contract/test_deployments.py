@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 import redis.asyncio
-from support.client_kinds import close
 from support import tls
+from support.client_kinds import close
 from support.clusters import call, running_cluster
 from support.servers import HOST, running_server, start_server
 
@@ -22,7 +22,9 @@ def check_all(*servers, connect):
     """The subjects share the clients, because those for TLS and for a cluster are slow to create."""
 
     async def main():
-        clients = for_threads, for_tasks, *others = [connect(module) for module in (redis, *[redis.asyncio] * 3)]
+        clients = for_threads, for_tasks, *others = [
+            connect(module) for module in (redis, *[redis.asyncio] * 3)
+        ]
         try:
             for subject in SELECTED:
                 print(subject)  # shown after a failure

@@ -97,7 +97,7 @@ async def test_cancellation(scene, contended, repeated):
         block = start_block(scene.subject, lock, trial.body)
         with asyncio.get_running_loop().before_each_iteration(hook):
             await asyncio.wait([block], timeout=TIMEOUT)
-        assert block.cancelled() if trial.disturbed else block.result() is None
+        assert block.cancelled() if trial.disturbed else block.result() is None, block
 
     await at_every_step(scene, contended, execute)
 
@@ -230,8 +230,8 @@ async def test_disconnect_at_each_message(scene, contended):
             if trial.is_due():
                 proxy.disconnect()
 
-        if not contended:
-            scene.client = scene.new_client(port=proxy.port)  # so the steps include those of connecting
+        if not contended and not scene.subject.threaded:
+            await aclose(scene.client)  # so the steps include those of connecting
         proxy.before_message = before_message
         await trial.outcome(start_block(scene.subject, scene.lock(), trial.body))
         proxy.before_message = None
