@@ -32,6 +32,7 @@ from . import stats, watchdog
 from .connector import Connector
 from .outage import BASE_BACKOFF, Outage
 from .probe import NO_CHANNEL, can_queue
+from .script_connection import ScriptConnection
 from .shutdown import Shutdown
 
 ATTEMPT_STAGGER = 1.0  # seconds until a slow connection attempt is joined by a concurrent one
@@ -72,6 +73,7 @@ class Session(Core, asyncio.BufferedProtocol):
             weakref.WeakValueDictionary()
         )
         self._shutdown = Shutdown(self)
+        self.scripts = ScriptConnection(self, route, self._shutdown)
         # Last, because it makes the session visible to every lock of the pool.
         super().__init__(
             loop=asyncio.get_running_loop(),
@@ -304,6 +306,7 @@ class Session(Core, asyncio.BufferedProtocol):
         self._backoff = self._outage.disconnected()
 
     def _detach(self, graceful: bool) -> None:
+        self.scripts.close()
         link, self._link = self._link, None
         if link is not None:
             self._shutdown.close_connection(link, graceful)
@@ -323,11 +326,12 @@ class Session(Core, asyncio.BufferedProtocol):
     def _inherited(self) -> None:
         """Give up the parent's socket in a forked child, without closing the transport."""
         _process.abandon_services()
-        socket = None if self._link is None else self._link.transport.get_extra_info("socket")
-        if socket is not None and socket.fileno() >= 0:
-            null = os.open(os.devnull, os.O_RDWR)
-            os.dup2(null, socket.fileno())
-            os.close(null)
+        for link in self._link, self.scripts.link:
+            socket = None if link is None else link.transport.get_extra_info("socket")
+            if socket is not None and socket.fileno() >= 0:
+                null = os.open(os.devnull, os.O_RDWR)
+                os.dup2(null, socket.fileno())
+                os.close(null)
         leak(*vars(self).values())
 
     # ---- notifications from the engine ----
