@@ -7,15 +7,17 @@ from __future__ import annotations
 
 import math
 import weakref
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from .._compat import clock
+from .._core import _session_of
 from .._keys import BOARD_ROLES, permit_key, related_key
 from .._log import log, printable
 from .._options import LockOptions
+from .._session.session import Session
 from .._transport.clients import Client
-from .._transport.detect import effective_client, is_cluster
+from .._transport.detect import effective_client, encoding_of, is_cluster, pool_for
 from .._transport.errors import is_outage
 from .._transport.queries import run_script
 from .._transport.redis_py import pool_or_client
@@ -25,7 +27,7 @@ from .mutex import Mutex
 
 MAX_WITHOUT_BOARD = 8  # permits; for so few, trying each one is cheaper
 MAX_CLAIM = 5.0  # seconds for which the board counts a permit as in use without further news
-BOARD_TIMEOUT = 2.0  # seconds for a script
+BOARD_TIMEOUT = 2.0  # seconds for a script that the client sends
 
 # In the place of a claim's duration:
 FREE = 0.0
@@ -119,10 +121,7 @@ class Board:
 
     async def update(self, process_id: str, claims: Mapping[int, float], demand: Demand) -> Reply:
         """Write claims (seconds, FREE or UNKNOWN, by number) and ask for numbers. Raises the client's error."""
-        full, expiry_ms, offers = await run_script(
-            self.permits.client,
-            UPDATE_BOARD,
-            self._keys,
+        full, expiry_ms, offers = await self._run_update(
             (
                 str(self.permits.limit),
                 process_id,
@@ -132,10 +131,22 @@ class Board:
                 str(demand.queued),
                 str(demand.extra),
                 str(int(is_cluster(self.permits.client))),
-            ),
-            BOARD_TIMEOUT,
+            )
         )
         return Reply([int(number) for number in offers.split()], full == "1", int(expiry_ms) / 1000)
+
+    def session(self) -> Session | None:
+        """Return the running loop's session for the board's server, if there is one."""
+        session = _session_of(pool_for(self.permits.client, self.bell_key, None))
+        return session if isinstance(session, Session) else None
+
+    async def _run_update(self, arguments: Sequence[str]) -> list[str]:
+        client = self.permits.client
+        session = None if is_cluster(client) else self.session()
+        if session is None or not session.route.supports_watchdog:
+            return await run_script(client, UPDATE_BOARD, self._keys, arguments, BOARD_TIMEOUT)
+        keys = [key.encode(encoding_of(client), "surrogateescape") for key in self._keys]
+        return await session.scripts.run(UPDATE_BOARD, keys, arguments)
 
     async def peek(self) -> int | None:
         """Return the number that is most likely free, or None if all are claimed. Raises in an outage."""
@@ -154,7 +165,7 @@ class Board:
         if pool not in _suspended:
             log.warning(
                 "semaphore %r tries its %d permits one by one, which is slower, because its script failed. "
-                "Check the ACL permissions and the size of the connection pool. The error: %s",
+                "Check the ACL permissions and the connection limits. The error: %s",
                 self.permits.name,
                 self.permits.limit,
                 printable(reason),

@@ -11,9 +11,7 @@ from collections.abc import Hashable
 
 from .._compat import clock
 from .._compat.event_loop import running_loop, start_task
-from .._core import _fork_generation, _session_of
-from .._session.session import Session
-from .._transport.detect import pool_for
+from .._core import _fork_generation
 from .._transport.errors import is_transient, with_message
 from .._transport.redis_py import errors_of
 from .board import MAX_CLAIM, Board, Demand
@@ -175,8 +173,8 @@ class Broker:
 
     def _channel(self) -> int:
         """Listen for offers on the connection to the board's server. Return its channel, or 0."""
-        session = _session_of(pool_for(self.board.permits.client, self.board.bell_key, None))
-        return session.listen_for_offers(self._id, self) if isinstance(session, Session) else 0
+        session = self.board.session()
+        return 0 if session is None else session.listen_for_offers(self._id, self)
 
     # ---- sending ----
 
@@ -257,7 +255,7 @@ class Broker:
             self._requests.turn_down(request, outcome)
 
     def _probe(self) -> None:
-        """Guess while the script gets no reply. Only the client's pool or the board's node may be unavailable."""
+        """Guess while the script gets no reply. Perhaps only its connection or its node is unavailable."""
         search = self._search
         self._probes += search.has_reply
         search.has_reply = False

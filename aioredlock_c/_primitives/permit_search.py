@@ -75,7 +75,8 @@ class Search:
         return (
             self.shortfall() == 1
             and len(self.attempts) + len(self._claims.unreported) < allowed
-            and not self.board_is_full
+            # A guess also opens the session, whose connection the script uses.
+            and (not self.board_is_full or self.session is None or self.session._ended)
         )
 
     def guess(self) -> None:

@@ -120,6 +120,7 @@ def test_processes_take_turns_and_tasks_keep_their_order(run, server, key):
     run(main, server)
 
 
+@pytest.mark.wall_clock
 def test_a_process_without_a_channel_fetches_its_offers(run, any_server, key, monkeypatch):
     monkeypatch.setattr(Session, "listen_for_offers", lambda *_: 0)
 
@@ -289,12 +290,25 @@ def test_without_the_permissions_for_a_board(run, any_server, caplog):
     assert caplog.text.count("one by one") == 1
 
 
-def test_an_exhausted_connection_pool_does_not_block_permits(run, any_server, key, monkeypatch):
+def test_permits_are_found_while_only_the_script_fails(run, any_server, key, monkeypatch):
+    async def fail(*_):
+        raise redis.ConnectionError("max number of clients reached")
+
     monkeypatch.setattr(permit_broker, "MAX_PROBES", 0)
+    monkeypatch.setattr(Board, "update", fail)
 
     async def main(client):
-        async with client.pubsub() as occupier:
-            await occupier.subscribe(key)
-            await release(await fill(semaphore(client, key)))
+        await release(await fill(semaphore(client, key)))
 
-    run(main, any_server, max_connections=1)
+    run(main, any_server)
+
+
+def test_one_client_serves_successive_event_loops(any_server, key):
+    api = semaphore(redis.asyncio.Redis(port=any_server.port), key)
+
+    async def main():
+        await release(await fill(api))
+
+    for _ in range(2):
+        asyncio.run(main())
+    assert not api.redis.connection_pool._available_connections
