@@ -102,6 +102,11 @@ class Session(Core, asyncio.BufferedProtocol):
         """Whether the session is closing because its loop shuts down."""
         return self._shutdown.loop_ends
 
+    @property
+    def is_draining(self) -> bool:
+        """See `Shutdown.is_draining`."""
+        return self._shutdown.is_draining
+
     def error_of(self, key: str, cause: str, reply: str | Exception | None) -> Exception:
         """See `Outage.error_of`."""
         return self._outage.error_of(key, cause, reply)
@@ -313,7 +318,7 @@ class Session(Core, asyncio.BufferedProtocol):
 
     def _close(self) -> None:
         """Close the session permanently. The next acquire creates a new one."""
-        if self._ended:
+        if self._ended or self.is_draining:
             return
         graceful = self._is_idle()
         stats.remember(self)

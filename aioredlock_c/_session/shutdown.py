@@ -46,6 +46,12 @@ class Shutdown:
         self._hook = on_loop_shutdown(self._on_loop_shutdown)
         self.is_late = self._hook.too_late
         self.loop_ends = False
+        self._retired = False
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether `run` has ended all holds and waits for cleanup tasks. It closes the session afterwards."""
+        return self._retired and bool(self._cleanups)
 
     def start_task(
         self, coroutine: Coroutine[object, None, T], on_done: Callable[[asyncio.Task[T]], None]
@@ -92,9 +98,11 @@ class Shutdown:
         session, started_at = self._session, clock.monotonic()
         try:
             await _wait_until(session._is_idle, started_at + grace)
+            self._retired = True
             session._retire()
             await _wait_until(lambda: session._is_idle() and not self._cleanups, started_at + DRAIN_TIMEOUT)
         finally:
+            self._retired = False
             session._close()
             for task in self._cleanups:
                 self.adopt(task)
