@@ -103,6 +103,7 @@ class Board:
 
     def __init__(self, permits: Permits, keys: list[str]) -> None:
         self.permits, self._keys, self.bell_key = permits, keys, keys[0]
+        self._session: Session | None = None
         self.claim_time = min(permits.options.timeout or MAX_CLAIM, MAX_CLAIM)
 
     @classmethod
@@ -137,8 +138,12 @@ class Board:
 
     def session(self) -> Session | None:
         """Return the running loop's session for the board's server, if there is one."""
-        session = _session_of(pool_for(self.permits.client, self.bell_key, None))
-        return session if isinstance(session, Session) else None
+        found = _session_of(pool_for(self.permits.client, self.bell_key, None))
+        if isinstance(found, Session):
+            self._session = found
+        elif self._session is not None and self._session._ended:  # one that is closing is not found
+            self._session = None
+        return self._session
 
     async def _run_update(self, arguments: Sequence[str]) -> list[str]:
         client = self.permits.client

@@ -69,6 +69,7 @@ class Broker:
         self._requests.add(request)
         if self._search.may_guess():
             self._search.guess()
+        self._search.session = self.board.session() or self._search.session
         self.search_changed()
 
     def withdraw(self, request: Request) -> None:
@@ -204,6 +205,8 @@ class Broker:
         self.error, self._unanswered_since, self._retry_at, self._probes = None, math.inf, -math.inf, 0
         self._registered.queued -= min(len(reply.offers), queued)
         self._poll_at = self.replied_at = clock.monotonic()
+        if search.session is not None and search.session.is_draining:
+            self._fail_as_closed()
         for number in reply.offers:
             search.try_offer(number)
         search.board_is_full = reply.full
@@ -219,8 +222,7 @@ class Broker:
         if not sender.cancelled():
             sender.result()
         elif session is None or session._ended:
-            text = f"semaphore {self.board.permits.name!r}: the connection was closed"
-            self._finish_all(errors_of(type(self.board.permits.client)).ConnectionError(text))
+            self._fail_as_closed()
             self._drop_reports()
         self._schedule()  # also if the application has cancelled all tasks: they are now releasing
         if self._sender is None:
@@ -264,6 +266,10 @@ class Broker:
         elif not search.attempts:
             for _ in range(min(search.shortfall(), MAX_GUESSES)):
                 search.guess()
+
+    def _fail_as_closed(self) -> None:
+        text = f"semaphore {self.board.permits.name!r}: the connection was closed"
+        self._finish_all(errors_of(type(self.board.permits.client)).ConnectionError(text))
 
     def _finish_all(self, outcome: Exception | Refusal) -> None:
         while self._requests:
