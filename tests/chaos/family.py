@@ -22,9 +22,10 @@ from chaos.clock import now
 from chaos.records import Log
 
 WAIT_TIMEOUT = 1.0  # seconds
-CHECK_INTERVAL = 0.1  # seconds between two records of a holder
-EXCLUSIVE_KEYS = 24  # shared by Lock, RLock, MultiLock and `locked`
-READ_WRITE_LOCKS = 4
+MAX_PAUSE = 1.0  # seconds between attempts; more load would delay the holders that judges.py times
+CHECK_INTERVAL = 0.2  # seconds between two records of a holder
+EXCLUSIVE_KEYS = 16  # shared by Lock, RLock, MultiLock and `locked`
+READ_WRITE_LOCKS = 3
 SMALL_SEMAPHORES = 2
 
 
@@ -36,7 +37,7 @@ class Attempt:
         self._seconds = dice.uniform(0.0, 0.1) if dice.random() < 0.95 else dice.uniform(0.3, 1.2 * LEASE)
         if subject.kind == "large_semaphore":
             name = "large"
-            self._seconds += 0.4  # so that it is full most of the time
+            self._seconds += 0.8  # so that it is full most of the time
         elif subject.limit > 1:
             name = f"small{dice.randrange(SMALL_SEMAPHORES)}"
         elif subject.side:
@@ -92,7 +93,7 @@ async def use_family(worker: str, seed: int, directory: Path, finishing: asyncio
     async def repeat(number: int, subject: Subject) -> None:
         dice = random.Random(f"{seed} {worker} family {number}")
         for count in itertools.count():
-            await asyncio.sleep(dice.uniform(0.0, 0.5))
+            await asyncio.sleep(dice.uniform(0.0, MAX_PAUSE))
             if finishing.is_set():
                 return
             client = sync_client if subject.threaded else async_client
