@@ -11,9 +11,7 @@ from collections.abc import Hashable
 
 from .._compat import clock
 from .._compat.event_loop import running_loop, start_task
-from .._core import _fork_generation, _session_of
-from .._session.session import Session
-from .._transport.detect import pool_for
+from .._core import _fork_generation
 from .._transport.errors import is_transient, with_message
 from .._transport.redis_py import errors_of
 from .board import MAX_CLAIM, Board, Demand
@@ -71,6 +69,7 @@ class Broker:
         self._requests.add(request)
         if self._search.may_guess():
             self._search.guess()
+        self._search.session = self.board.session() or self._search.session
         self.search_changed()
 
     def withdraw(self, request: Request) -> None:
@@ -175,8 +174,8 @@ class Broker:
 
     def _channel(self) -> int:
         """Listen for offers on the connection to the board's server. Return its channel, or 0."""
-        session = _session_of(pool_for(self.board.permits.client, self.board.bell_key, None))
-        return session.listen_for_offers(self._id, self) if isinstance(session, Session) else 0
+        session = self.board.session()
+        return 0 if session is None else session.listen_for_offers(self._id, self)
 
     # ---- sending ----
 
@@ -206,6 +205,8 @@ class Broker:
         self.error, self._unanswered_since, self._retry_at, self._probes = None, math.inf, -math.inf, 0
         self._registered.queued -= min(len(reply.offers), queued)
         self._poll_at = self.replied_at = clock.monotonic()
+        if search.session is not None and search.session.is_draining:
+            self._fail_as_closed()
         for number in reply.offers:
             search.try_offer(number)
         search.board_is_full = reply.full
@@ -221,8 +222,7 @@ class Broker:
         if not sender.cancelled():
             sender.result()
         elif session is None or session._ended:
-            text = f"semaphore {self.board.permits.name!r}: the connection was closed"
-            self._finish_all(errors_of(type(self.board.permits.client)).ConnectionError(text))
+            self._fail_as_closed()
             self._drop_reports()
         self._schedule()  # also if the application has cancelled all tasks: they are now releasing
         if self._sender is None:
@@ -257,7 +257,7 @@ class Broker:
             self._requests.turn_down(request, outcome)
 
     def _probe(self) -> None:
-        """Guess while the script gets no reply. Only the client's pool or the board's node may be unavailable."""
+        """Guess while the script gets no reply. Perhaps only its connection or its node is unavailable."""
         search = self._search
         self._probes += search.has_reply
         search.has_reply = False
@@ -266,6 +266,10 @@ class Broker:
         elif not search.attempts:
             for _ in range(min(search.shortfall(), MAX_GUESSES)):
                 search.guess()
+
+    def _fail_as_closed(self) -> None:
+        text = f"semaphore {self.board.permits.name!r}: the connection was closed"
+        self._finish_all(errors_of(type(self.board.permits.client)).ConnectionError(text))
 
     def _finish_all(self, outcome: Exception | Refusal) -> None:
         while self._requests:
