@@ -17,6 +17,7 @@ from pathlib import Path
 
 from support.servers import found_binaries
 
+from chaos.claims import judge_coverage
 from chaos.controller import Setup, Verdict, run_plan
 from chaos.plan import PLANS, seed_of_commit
 
@@ -54,13 +55,17 @@ def do_round(seed: int, seconds: float, server: str, keep: Path) -> tuple[Counte
     print(f"SEED={seed} SECONDS={seconds:g} on {server}", flush=True)
     span = span_of(seconds)
     faults: Counter[str] = Counter()
-    well = True
+    well, family = True, []
     for plan in PLANS:
         setup = Setup(seed, plan, span, server)
         verdict = run_plan(setup, keep)
         show(setup, verdict)
         faults[plan] = sum(verdict.faults.values())
         well = well and not verdict.violations
+        family += verdict.family
+    if missing := judge_coverage(family):  # over both plans: the safe one can stall a lock for most of a run
+        print("  " + "; ".join(missing))
+        well = False
     share = span / span_of(ROUND)
     if faults.total() < FAULTS * share or min(faults.values()) < OF_EACH_PLAN * share:
         print(f"  too few faults: {dict(faults)}")

@@ -51,6 +51,7 @@ class Verdict:
     counts: dict[str, int]
     violations: list[str]
     holds: list[Hold] = field(repr=False, default_factory=list)
+    family: list[claims.Claim] = field(repr=False, default_factory=list)
 
 
 class Run:
@@ -168,8 +169,7 @@ async def _run(setup: Setup, directory: Path) -> Verdict:
     holds, slow = read_logs(directory)
     violations = wrong + judge(setup, judges.Faults(journal, holds, slow + run.slow), report, holds)
     family = claims.read_claims(read_lines(directory, "family-*.log"))
-    if not setup.cheat:
-        violations += claims.judge_claims(family, journal) + claims.judge_coverage(family)
+    violations += claims.judge_claims(family, journal)
     counts = {
         "acquisitions": len(holds),
         "renewed": sum(hold.renewed for hold in holds),
@@ -182,7 +182,7 @@ async def _run(setup: Setup, directory: Path) -> Verdict:
     faults = Counter(fault.kind for fault in journal)
     if faults["block"]:
         faults["block"] = min(faults["block"], counts["blocked"])  # the others were asked for in vain
-    return Verdict(+faults, counts, violations, holds)
+    return Verdict(+faults, counts, violations, holds, family)
 
 
 def run_plan(setup: Setup, keep: Path | None = None) -> Verdict:
