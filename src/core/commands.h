@@ -15,6 +15,10 @@ void arl_command_describe(struct arl_request *request, struct arl_command *out);
 void arl_command_answered(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
                           int64_t value, arl_ns now);
 
+/* The token's command got a positive reply that does not count (barrier.h). */
+void arl_command_rejected(struct arl_engine *engine, struct arl_token *token,
+                          const struct arl_verdict *verdict, arl_ns now);
+
 /* The server says that it gave K to this token, or, with NULL, that something about K has changed. */
 void arl_command_pushed(struct arl_engine *engine, struct arl_waitq *queue, const uint8_t *token, arl_ns now);
 

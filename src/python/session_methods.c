@@ -360,7 +360,7 @@ static PyObject *session_renewed(PyObject *self, PyObject *args, PyObject *kwarg
     command.token = (const uint8_t *)token;
     command.ttl = ttl;
     command.sent_at = sent_at;
-    arl_renewed(s->engine, &command, reply == Py_None ? ARL_UNSURE : ARL_ANSWERED, number, clock_now());
+    arl_renewed(s->engine, &command, reply == Py_None ? ARL_UNSURE : ARL_ANSWERED, number, NULL, clock_now());
     Py_RETURN_NONE;
 }
 

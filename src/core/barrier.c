@@ -1,0 +1,171 @@
+#include "barrier.h"
+
+#include "commands.h"
+
+#define MAX_TERM_MS (ARL_NEVER / 2 / ARL_MS) /* so that the arithmetic cannot overflow */
+#define SERVER_MS (ARL_MS / 100 * 99)        /* the least that a millisecond of the server's clock lasts */
+
+void arl_protect(struct arl_engine *engine, uint32_t replicas, arl_ns grace)
+{
+    engine->barrier = (struct arl_barrier){.enabled = true, .grace = grace, .replicas = replicas};
+    arl_link_init(&engine->barrier.wait.link);
+    arl_link_init(&engine->barrier.term.link);
+}
+
+const struct arl_verdict *arl_verdict(const struct arl_engine *engine)
+{
+    return &engine->barrier.verdict;
+}
+
+/* ---- writing ---- */
+
+struct arl_request *arl_barrier_next(struct arl_engine *engine, struct arl_request *next)
+{
+    struct arl_barrier *barrier = &engine->barrier;
+    switch (barrier->stage) {
+    case ARL_BARRIER_NEEDED:
+        if (next != NULL)
+            return next;
+        return barrier->replicas > 0 ? &barrier->wait : &barrier->term;
+    case ARL_BARRIER_TERM_DUE:
+        return &barrier->term;
+    case ARL_BARRIER_SENT:
+        /* The next batch waits, or WAITs that time out would pile up. A closed engine only releases. */
+        return engine->closed ? next : NULL;
+    default:
+        return next;
+    }
+}
+
+void arl_barrier_sent(struct arl_engine *engine, struct arl_request *request, arl_ns now,
+                      struct arl_command *out)
+{
+    struct arl_barrier *barrier = &engine->barrier;
+    if (request == &barrier->wait || request == &barrier->term) {
+        enum arl_verb verb = request == &barrier->wait ? ARL_WAIT : ARL_TERM;
+        barrier->stage = verb == ARL_WAIT ? ARL_BARRIER_TERM_DUE : ARL_BARRIER_SENT;
+        arl_outbox_add(&engine->outbox, request, verb, now);
+        arl_outbox_sent(&engine->outbox, request, 0, now);
+        *out = (struct arl_command){.verb = verb,
+                                    .request = request->number,
+                                    .whole = request->whole,
+                                    .key = "",
+                                    .ttl = arl_engine_wait_timeout(engine),
+                                    .sent_at = now};
+    } else {
+        if (arl_kinds[request->verb].class != ARL_CLASS_OWED)
+            barrier->stage = ARL_BARRIER_NEEDED;
+        arl_command_sent(engine, request, now, out);
+    }
+    out->replicas = barrier->replicas;
+}
+
+/* ---- replies ---- */
+
+static bool is_positive(enum arl_verb verb, int64_t value)
+{
+    if (arl_kinds[verb].class == ARL_CLASS_OWED)
+        return false;
+    return verb == ARL_JOIN || verb == ARL_STAY ? value == 0 : value > 0;
+}
+
+bool arl_barrier_intercept(struct arl_engine *engine, struct arl_request *request, int64_t value, arl_ns now)
+{
+    if (!is_positive((enum arl_verb)request->verb, value))
+        return false;
+    struct arl_token *token = ARL_OF(request, struct arl_token, main);
+    if (request->redirected) { /* rule P5: the barrier says nothing about another server */
+        const struct arl_verdict verdict = {.rejection = ARL_REDIRECTED, .request = request->number};
+        arl_command_rejected(engine, token, &verdict, now);
+    } else {
+        token->deferred_reply = value;
+        arl_outbox_defer(&engine->outbox, request);
+    }
+    return true;
+}
+
+arl_ns arl_barrier_valid_from(const struct arl_engine *engine, const struct arl_barrier_replies *replies,
+                              arl_ns now)
+{
+    if (replies->acknowledged < engine->barrier.replicas || replies->term_ms < 0) /* rule P1 */
+        return ARL_NEVER;
+    return now - arl_ns_min(replies->term_ms, MAX_TERM_MS) * SERVER_MS;
+}
+
+/* Does the token's deferred reply count? */
+static bool counts(const struct arl_engine *engine, const struct arl_token *token, arl_ns valid_from)
+{
+    arl_ns sent_at = token->main.sent_at;
+    if (token->state == ARL_TOKEN_LEFT) /* nothing depends on it */
+        return true;
+    /* Rule P1. After a gap in the lease, stale data could show the token although another holder came between. */
+    if (token->state == ARL_TOKEN_HELD)
+        return sent_at >= valid_from && sent_at < token->queue->lease.valid_until;
+    return sent_at >= arl_ns_add(valid_from, engine->barrier.grace); /* rule P2 */
+}
+
+static bool is_permanent(enum arl_outcome outcome)
+{
+    return outcome == ARL_LASTS || outcome == ARL_UNSURE;
+}
+
+/* Why replies of this batch do not count, for those that do not. */
+static struct arl_verdict explain(const struct arl_barrier *barrier, enum arl_outcome term_outcome,
+                                  arl_ns valid_from, arl_ns now)
+{
+    struct arl_verdict verdict = {.request = barrier->term.number};
+    if (barrier->wait_outcome != ARL_ANSWERED) {
+        verdict.rejection = ARL_WAIT_FAILED;
+        verdict.request = barrier->wait.number;
+        verdict.permanent = is_permanent(barrier->wait_outcome);
+    } else if (term_outcome != ARL_ANSWERED) {
+        verdict.rejection = ARL_TERM_FAILED;
+        verdict.permanent = is_permanent(term_outcome);
+    } else if (valid_from == ARL_NEVER) {
+        verdict.rejection = ARL_TOO_FEW_REPLICAS;
+    } else {
+        arl_ns left = arl_ns_add(valid_from, barrier->grace) - now;
+        verdict.rejection = left > 0 ? ARL_GRACE_PERIOD : ARL_OUTDATED;
+        verdict.grace_left = arl_ns_max(left, 0);
+    }
+    return verdict;
+}
+
+static void settle_batch(struct arl_engine *engine, enum arl_outcome outcome, int64_t term_ms, arl_ns now)
+{
+    struct arl_barrier *barrier = &engine->barrier;
+    const struct arl_barrier_replies replies = {barrier->acknowledged,
+                                                outcome == ARL_ANSWERED ? term_ms : -1};
+    arl_ns valid_from = arl_barrier_valid_from(engine, &replies, now);
+    struct arl_request *request;
+    barrier->stage = ARL_BARRIER_IDLE;
+    barrier->acknowledged = 0;
+    while ((request = arl_outbox_take_deferred(&engine->outbox)) != NULL) {
+        struct arl_token *token = ARL_OF(request, struct arl_token, main);
+        if (counts(engine, token, valid_from)) {
+            barrier->verdict.accepted |= token->state != ARL_TOKEN_LEFT;
+            arl_command_answered(engine, request, ARL_ANSWERED, token->deferred_reply, now);
+        } else {
+            barrier->verdict = explain(barrier, outcome, valid_from, now);
+            arl_command_rejected(engine, token, &barrier->verdict, now);
+        }
+    }
+}
+
+void arl_barrier_answered(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
+                          int64_t value, arl_ns now)
+{
+    struct arl_barrier *barrier = &engine->barrier;
+    barrier->verdict = (struct arl_verdict){0};
+    if (outcome == ARL_STALE || outcome == ARL_ELSEWHERE)
+        arl_engine_reset(engine);
+    if (request == &barrier->wait) {
+        barrier->wait_outcome = outcome;
+        barrier->acknowledged = outcome == ARL_ANSWERED ? value : 0;
+    } else if (outcome == ARL_NO_SCRIPT) {
+        arl_outbox_unknown_script(&engine->outbox, request);
+        barrier->stage = ARL_BARRIER_TERM_DUE;
+    } else {
+        settle_batch(engine, outcome, value, now);
+    }
+}
