@@ -138,6 +138,10 @@ class Outage:
             return error
         kind, text = {
             "no answer": (errors.TimeoutError, "the server did not answer in time"),
+            "unreplicated": (
+                errors.ResponseError,
+                "too few replicas have acknowledged the lock in time for protect_locks()",
+            ),
             "server error": (errors.ResponseError, "the server replied with an error"),
             "closed": (errors.ConnectionError, "the connection was closed"),
             "unreachable": (errors.ConnectionError, "connecting to the server took too long"),

@@ -6,7 +6,9 @@ import asyncio
 import contextlib
 import math
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from .._background.loop import BackgroundLoop
 from .._compat import clock
@@ -17,8 +19,9 @@ from .._transport.base import Route
 from .._transport.resp import ErrorReply, Link, pipeline
 from .connector import Connector
 
-RENEW_SCRIPT, _ = _scripts()["RENEW"]
+TERM_SCRIPT, _ = _scripts()["TERM"]
 REPLY_TIMEOUT = 1.0  # seconds; also the delay before a concurrent connection attempt
+WAIT_TIMEOUT = 0.5  # seconds for replicas to acknowledge renewals
 MAX_RETRY_DELAY = 0.05  # seconds after a failure
 BLOCKED_THRESHOLD = 0.1  # seconds; a loop that takes longer to run a callback is reported as blocked
 
@@ -41,10 +44,22 @@ class Lease:
     token: bytes  # identifies the lease in the engine
     ttl_ns: int
     sent_at_ns: int  # on the engine's clock
+    timed: bool  # its script only checks the key; for `protect_locks`
+    script: str
 
     def renew_command(self) -> list[str | bytes | int]:
         ttl_ms = (self.ttl_ns + 999_999) // 1_000_000
-        return ["EVAL", RENEW_SCRIPT, 1, self.key, self.value, ttl_ms]
+        return ["EVAL", self.script, 1, self.key, self.value, ttl_ms]
+
+
+class BarrierReplies(NamedTuple):
+    """The replies to WAIT and TERM, by which the engine decides whether a protected renewal counts."""
+
+    acknowledged: int
+    term_ms: int
+
+
+NO_BARRIER = BarrierReplies(acknowledged=0, term_ms=-1)
 
 
 async def renew_while_blocked(session: Session) -> None:
@@ -107,23 +122,57 @@ def _ping_loop(session: Session) -> asyncio.Event:
 async def _renew_overdue(session: Session, link: Link) -> None:
     """Send one renewal for each overdue lease, and report every outcome to the engine."""
     unreported = deque(session._take_overdue(Lease))
+    if not unreported:
+        return
     try:
-        replies = await pipeline(link, [lease.renew_command() for lease in unreported], REPLY_TIMEOUT)
-        for reply in replies:
+        renewals = [lease.renew_command() for lease in unreported]
+        replies = await pipeline(link, [*renewals, *_barrier_commands(session)], REPLY_TIMEOUT)
+        barrier = _barrier_replies(replies[len(renewals) :])
+        for reply in replies[: len(renewals)]:
             outcome: object = reply
-            if isinstance(reply, ErrorReply) and reply.startswith(("MOVED ", "ASK ")):
+            # Rule P5: the barrier would not cover another node's reply.
+            if (
+                not session.term_key
+                and isinstance(reply, ErrorReply)
+                and reply.startswith(("MOVED ", "ASK "))
+            ):
                 outcome = await _follow_redirect(session.route, reply, unreported[0])
-            _report(session, unreported.popleft(), outcome if isinstance(outcome, int) else None)
+            _report(session, unreported.popleft(), outcome if isinstance(outcome, int) else None, barrier)
     finally:
         for lease in unreported:
-            _report(session, lease, None)
-    if replies and isinstance(replies[-1], Exception):
+            _report(session, lease, None, NO_BARRIER)
+    if isinstance(replies[-1], Exception):
         raise replies[-1]
+    if session.term_key and barrier.term_ms < 0:  # a new connection may reach the new primary
+        raise ConnectionError("the server has not confirmed that it is the primary")
 
 
-def _report(session: Session, lease: Lease, reply: int | None) -> None:
+def _barrier_commands(session: Session) -> list[Sequence[object]]:
+    if not session.term_key:
+        return []
+    wait = "WAIT", session._replicas, round(WAIT_TIMEOUT * 1000)
+    term = "EVAL", TERM_SCRIPT, 1, session.term_key, session._replicas
+    return [wait, term] if session._replicas else [term]
+
+
+def _barrier_replies(replies: Sequence[object]) -> BarrierReplies:
+    match replies:
+        case [int(acknowledged), int(term_ms)]:
+            return BarrierReplies(acknowledged, term_ms)
+        case [int(term_ms)]:
+            return BarrierReplies(0, term_ms)
+    return NO_BARRIER
+
+
+def _report(session: Session, lease: Lease, reply: int | None, barrier: BarrierReplies) -> None:
     session._renewed(
-        key=lease.key, token=lease.token, ttl_ns=lease.ttl_ns, sent_at_ns=lease.sent_at_ns, reply=reply
+        key=lease.key,
+        token=lease.token,
+        ttl_ns=lease.ttl_ns,
+        sent_at_ns=lease.sent_at_ns,
+        timed=lease.timed,
+        reply=reply,
+        barrier=barrier,
     )
 
 

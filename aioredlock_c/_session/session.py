@@ -32,7 +32,9 @@ from . import stats, watchdog
 from .connector import Connector
 from .outage import BASE_BACKOFF, Outage
 from .probe import NO_CHANNEL, can_queue
+from .protection import Protection, protection_of
 from .shutdown import Shutdown
+from .term_key import find_term_key
 
 ATTEMPT_STAGGER = 1.0  # seconds until a slow connection attempt is joined by a concurrent one
 LATE_TIMER_THRESHOLD = 0.005  # seconds; a timer that is later than this indicates a blocked loop
@@ -46,11 +48,19 @@ class Session(Core, asyncio.BufferedProtocol):
         route: The transport to the server.
         pool: The client's pool, or a cluster node. The session closes when this object is collected.
         name: The name of any lock on this server, for probing new connections.
+        protection: The arguments of `protect_locks`, if it was called.
     """
 
-    def __init__(self, route: Route, pool: object, name: str) -> None:
+    def __init__(self, route: Route, pool: object, name: str, protection: Protection | None = None) -> None:
         encoding = encoding_of(pool)  # first, because it raises for an unknown encoding
+        if protection is not None and not route.supports_watchdog:
+            raise TypeError(
+                f"lock {name!r}: protect_locks() needs its own connection to the server, but this version of the "
+                "client library works only as a relay. Upgrade aioredlock_c, or use a supported version"
+            )
         self.route: Route = route
+        self._protection = protection
+        self.term_key = b""  # of the latest connection; empty without protection
         # Pending extensions: the loop has only weak references to the tasks that await them.
         self.futures = set()
         self._link: Link | None = None
@@ -76,6 +86,8 @@ class Session(Core, asyncio.BufferedProtocol):
             cluster=route.is_cluster,
             repeats=route.repeats,
             close_when_idle=self._shutdown.is_late,
+            replicas=protection.replicas if protection else 0,
+            grace=protection.grace if protection else 0,
         )
 
     def __del__(self) -> None:
@@ -181,6 +193,8 @@ class Session(Core, asyncio.BufferedProtocol):
                 watchdog.wake()  # it listens for failovers
             try:
                 channel = await can_queue(link, self.route, self._probe_name, queue_probes > 0)
+                if channel is not None and self._protection is not None:
+                    link = link._replace(term_key=await find_term_key(link, self.route, self._probe_name))
             except BaseException:
                 link.transport.abort()
                 raise
@@ -205,12 +219,13 @@ class Session(Core, asyncio.BufferedProtocol):
             )
         transport.set_protocol(self)
         self._link = link
+        self.term_key = link.term_key
         if self.route.address is not None:
             self.route.address = link.address
         self._outage.connected(self._connector.started_at)
         # Tasks must not be resumed inside the callbacks of a relay or of the TLS layer.
         direct = reader is not None and transport.get_extra_info("ssl_object") is None
-        self._connected(write=link.write, channel=link.channel, direct=direct)
+        self._connected(write=link.write, channel=link.channel, direct=direct, term_key=link.term_key)
         if link.channel != NO_CHANNEL and not self.route.is_cluster:
             link.write(
                 packed("SUBSCRIBE", channel_of(self._tag) + process())
@@ -319,6 +334,13 @@ class Session(Core, asyncio.BufferedProtocol):
     def _on_recovered(self) -> None:
         self._outage.recovered()
 
+    def _on_grace_period(self, text: str, seconds_left: float) -> None:
+        if self._protection is not None:
+            self._protection.warn_of_grace_period(text, seconds_left)
+
+    def _on_missing_replicas(self, text: str) -> None:
+        log.warning("locks are neither granted nor renewed: %s", text)
+
     def _redact(self, text: bytes) -> str:
         """Decode an error reply and redact credentials."""
         return self.route.redact(text.decode(errors="replace"))
@@ -351,7 +373,9 @@ def session_of(redis: Client, name: str, refusal: str | Exception | None = None)
     """
     pool = pool_for(redis, name, None if refusal is None else str(refusal))
     found = _session_of(pool)
-    return found if isinstance(found, Session) else Session(route_of(redis, pool), pool, name)
+    if isinstance(found, Session):
+        return found
+    return Session(route_of(redis, pool), pool, name, protection_of(redis))
 
 
 async def aclose(redis: object) -> None:

@@ -39,6 +39,11 @@ def set_test_double(relay: Relay | None) -> Relay | None:
     return previous
 
 
+def has_test_double() -> bool:
+    """Tell whether `testing.server()` is active."""
+    return _test_double is not None
+
+
 def effective_client(client: T) -> T | Relay:
     """Return the client, or the relay that replaces it under `testing.server()`."""
     return _test_double or client
@@ -84,6 +89,12 @@ def is_cluster(client: object) -> TypeGuard[ClusterClient]:
 def is_blocking(client: object) -> bool:
     """Tell whether the client is a synchronous one."""
     return _traits_of(client).blocking
+
+
+def uses_fakeredis(client: object) -> bool:
+    """Tell whether the client's connections are those of fakeredis."""
+    connection_class = getattr(pool_or_client(client), "connection_class", None)
+    return isinstance(connection_class, type) and _is_fakeredis(connection_class)
 
 
 def may_rewrite_keys(client: object) -> bool:

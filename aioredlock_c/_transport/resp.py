@@ -31,6 +31,7 @@ class Link(NamedTuple):
         reader, writer: asyncio's streams, or None for a relay. A collected writer would close the transport.
         address: the server's address.
         channel: the number of the channel on which it receives grants, or 0 if it is not subscribed.
+        term_key: the server's key for `protect_locks`, or empty without protection.
     """
 
     transport: asyncio.Transport
@@ -39,6 +40,7 @@ class Link(NamedTuple):
     writer: asyncio.StreamWriter | None = None
     address: Address | None = None
     channel: int = 0
+    term_key: bytes = b""
 
 
 class ErrorReply(str):

@@ -69,6 +69,11 @@ void errors_expire(struct session *s, arl_ns now)
     prune(s);
 }
 
+PyObject *errors_get(const struct session *s, uint32_t request)
+{
+    return get(s->errors, request);
+}
+
 PyObject *errors_find(const struct session *s, const struct arl_handle *handle)
 {
     return get(s->errors, arl_error(handle));

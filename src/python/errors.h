@@ -8,6 +8,9 @@
  * the error is later reported without its text. */
 void errors_keep(struct session *session, uint32_t request, PyObject *error);
 
+/* The reply that is kept for `request`, borrowed, or NULL. */
+PyObject *errors_get(const struct session *session, uint32_t request);
+
 /* The error reply behind the handle's latest event, borrowed, or NULL. Runs no Python code and sets no
  * exception. */
 PyObject *errors_find(const struct session *session, const struct arl_handle *handle);

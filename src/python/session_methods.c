@@ -3,6 +3,7 @@
 #include "python/events.h"
 #include "python/link.h"
 #include "python/session.h"
+#include "resp/scripts.h"
 
 #include <string.h>
 
@@ -117,25 +118,29 @@ static PyObject *session_redirected(PyObject *self, PyObject *args)
 
 /* ---- called by session.py ---- */
 
-/* _connected(write, channel, direct): a connection is established. `channel` is the number of its channel for
- * grants, or 0 if waiters must poll. With `direct`, tasks may be resumed inside buffer_updated. */
+/* _connected(write, channel, direct, term_key): a connection is established. `channel` is the number of its channel
+ * for grants, or 0 if waiters must poll. With `direct`, tasks may be resumed inside buffer_updated. */
 static PyObject *session_connected(PyObject *self, PyObject *args, PyObject *kwargs)
 {
     GUARD;
-    static char *names[] = {"write", "channel", "direct", NULL};
+    static char *names[] = {"write", "channel", "direct", "term_key", NULL};
     struct session *s = SESSION(self);
-    PyObject *write;
+    PyObject *write, *term_key;
     unsigned long long channel;
     int direct;
     arl_ns now = clock_now();
 
-    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "OKp:_connected", names, &write, &channel, &direct))
+    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "OKpS:_connected", names, &write, &channel, &direct,
+                                     &term_key))
         return NULL;
     if (s->link.write != NULL || session_has_ended(s)) {
         PyErr_SetString(PyExc_RuntimeError, "the session is closed or already connected");
         return NULL;
     }
     s->direct = direct;
+    Py_XSETREF(s->term_key, Py_NewRef(term_key));
+    s->output.term_key = PyBytes_AS_STRING(term_key);
+    s->output.term_key_length = (size_t)PyBytes_GET_SIZE(term_key);
     if (link_open(s, write) < 0)
         return NULL;
     arl_connected(s->engine, channel, now);
@@ -292,7 +297,7 @@ static PyObject *session_overdue_in(PyObject *self, PyObject *Py_UNUSED(unused))
     return PyFloat_FromDouble(next <= now ? 0.0 : seconds_of(next == ARL_NEVER ? next : next - now));
 }
 
-/* Returns lease_type(key=, value=, token=, ttl_ns=, sent_at_ns=), or NULL with an exception. */
+/* Returns lease_type(key=, value=, token=, ttl_ns=, sent_at_ns=, timed=, script=), or NULL with an exception. */
 static PyObject *lease_new(struct session *s, PyObject *lease_type, const struct arl_command *command)
 {
     /* Copy first: the command points into the engine, and allocating a dict may run finalizers that change it. */
@@ -305,9 +310,11 @@ static PyObject *lease_new(struct session *s, PyObject *lease_type, const struct
     key = PyBytes_FromStringAndSize(command->key, (Py_ssize_t)command->key_length);
     if (key == NULL)
         return NULL;
-    fields = Py_BuildValue("{sN sy# sy# sL sL}", "key", key, "value", value, value_length, "token", token,
-                           (Py_ssize_t)sizeof(token), "ttl_ns", (long long)command->ttl, "sent_at_ns",
-                           (long long)command->sent_at);
+    fields =
+        Py_BuildValue("{sN sy# sy# sL sL sO ss}", "key", key, "value", value, value_length, "token", token,
+                      (Py_ssize_t)sizeof(token), "ttl_ns", (long long)command->ttl, "sent_at_ns",
+                      (long long)command->sent_at, "timed", command->verb == ARL_CHECK ? Py_True : Py_False,
+                      "script", resp_script_of(command)->text);
     lease = fields == NULL ? NULL : PyObject_VectorcallDict(lease_type, NULL, 0, fields);
     Py_XDECREF(fields);
     return lease;
@@ -333,34 +340,37 @@ static PyObject *session_take_overdue(PyObject *self, PyObject *lease_type)
     return leases;
 }
 
-/* _renewed(key, token, ttl_ns, sent_at_ns, reply): delivers the renewal script's reply for a lease from _take_overdue;
- * None if the outcome is unknown. */
+/* _renewed(key, token, ttl_ns, sent_at_ns, timed, reply, barrier): delivers the script's reply for a lease from
+ * _take_overdue; None if the outcome is unknown. `barrier` has the replies to WAIT and TERM. */
 static PyObject *session_renewed(PyObject *self, PyObject *args, PyObject *kwargs)
 {
     GUARD;
-    static char *names[] = {"key", "token", "ttl_ns", "sent_at_ns", "reply", NULL};
+    static char *names[] = {"key", "token", "ttl_ns", "sent_at_ns", "timed", "reply", "barrier", NULL};
     struct session *s = SESSION(self);
-    struct arl_command command = {.verb = ARL_RENEW};
+    struct arl_command command = {0};
     Py_ssize_t key_length, token_length;
     const char *token;
-    long long ttl, sent_at;
+    long long ttl, sent_at, acknowledged, term_ms, number = 0;
     PyObject *reply;
-    long number = 0;
+    int timed;
 
-    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "y#y#LLO:_renewed", names, &command.key, &key_length,
-                                     &token, &token_length, &ttl, &sent_at, &reply))
+    if (!PyArg_ParseTupleAndKeywords(args, kwargs, "y#y#LLpO(LL):_renewed", names, &command.key, &key_length,
+                                     &token, &token_length, &ttl, &sent_at, &timed, &reply, &acknowledged,
+                                     &term_ms))
         return NULL;
     if (token_length != ARL_TOKEN_SIZE)
         return PyErr_Format(PyExc_ValueError, "token must have %d bytes", (int)ARL_TOKEN_SIZE);
     if (reply != Py_None)
-        number = PyLong_AsLong(reply);
+        number = PyLong_AsLongLong(reply);
     if (number == -1 && PyErr_Occurred())
         return NULL;
     command.key_length = (size_t)key_length;
     command.token = (const uint8_t *)token;
+    command.verb = timed ? ARL_CHECK : ARL_RENEW;
     command.ttl = ttl;
     command.sent_at = sent_at;
-    arl_renewed(s->engine, &command, reply == Py_None ? ARL_UNSURE : ARL_ANSWERED, number, NULL, clock_now());
+    arl_renewed(s->engine, &command, reply == Py_None ? ARL_UNSURE : ARL_ANSWERED, number,
+                &(struct arl_barrier_replies){acknowledged, term_ms}, clock_now());
     Py_RETURN_NONE;
 }
 

@@ -30,8 +30,10 @@ struct resp_buffer {
     const struct resp_memory *memory;
     const char
         *label; /* stands behind the token in K's value: `uuid:label`. Borrowed; printable, no blanks. */
-    size_t label_length; /* at most RESP_LABEL_MAX; 0: the bare uuid. Constant while anything is held */
-    bool cluster;        /* the server is a node of one: Q must be in K's slot, and channels are sharded */
+    size_t label_length;  /* at most RESP_LABEL_MAX; 0: the bare uuid. Constant while anything is held */
+    const char *term_key; /* of TERM; borrowed */
+    size_t term_key_length;
+    bool cluster; /* the server is a node of one: Q must be in K's slot, and channels are sharded */
 };
 
 /* Appends one command; everything in `command` is copied. 0, ARL_ENOMEM or RESP_ETOOLONG; with an error

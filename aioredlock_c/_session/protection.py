@@ -1,0 +1,121 @@
+"""`protect_locks`, and the record of which clients are protected. The engine enforces it (src/core/barrier.c)."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import operator
+import weakref
+from dataclasses import dataclass, field
+from typing import SupportsIndex
+
+from .. import _arguments
+from .._arguments import Seconds
+from .._compat import clock
+from .._core import _sessions
+from .._log import log
+from .._transport.clients import Client
+from .._transport.detect import effective_client, has_test_double, is_blocking, pools_of, uses_fakeredis
+from .._transport.redis_py import pool_or_client
+from .._transport.relay import Relay
+
+MAX_REPLICAS = 1000
+
+
+@dataclass
+class Protection:
+    """The arguments of `protect_locks` for one pool or cluster client."""
+
+    replicas: int
+    grace: float  # seconds
+    _grace_ends_at: float = field(default=-math.inf, compare=False)  # by clock.monotonic()
+
+    def warn_of_grace_period(self, text: str, seconds_left: float) -> None:
+        """Log one warning for each grace period, however many locks and event loops run into it."""
+        previous, ends_at = self._grace_ends_at, clock.monotonic() + seconds_left
+        self._grace_ends_at = max(previous, ends_at)
+        if ends_at > previous + self.grace / 2:  # estimates of the same end differ by the latency
+            log.warning("%s", text)
+
+
+_protected: weakref.WeakKeyDictionary[object, Protection] = weakref.WeakKeyDictionary()
+
+
+def protect_locks(redis: Client, *, replicas: SupportsIndex, grace: Seconds = 10.0) -> None:
+    """Keep a client's locks mutually exclusive through a failover or a restart of the server.
+
+    In return, no lock is granted for `grace` seconds after each failover or restart, and after the very first use of
+    a server. Call this before the client's first lock, with the same values in every process. It applies to all
+    clients of the same connection pool, does no I/O, and does not affect fakeredis or `testing.server()`.
+
+    Args:
+        redis: An asyncio or a synchronous client.
+        replicas: How many replicas must acknowledge each grant and renewal: ``n // 2`` for n servers, counting the
+            primary. 0 protects against restarts, and against failovers after the primary has died.
+        grace: Seconds, from 0.05 to 1e9. Also the longest that a holder keeps a lock without reaching the server.
+
+    Raises:
+        TypeError: The client is a `Relay` or is not supported, or an argument has the wrong type.
+        ValueError: `replicas` or `grace` is out of range.
+        RuntimeError: The client already has unprotected locks, or is protected with other values.
+    """
+    protection = Protection(_replica_count(replicas), _arguments.ttl("grace", grace))
+    if has_test_double():
+        # The client may be a mock. A real one may outlive the test double, and must be protected then.
+        with contextlib.suppress(TypeError, RuntimeError):
+            _register(redis, protection)
+    else:
+        pools_of(redis, is_blocking(redis))
+        _register(redis, protection)
+
+
+def _replica_count(value: SupportsIndex) -> int:
+    if isinstance(value, bool) or not hasattr(value, "__index__"):
+        raise TypeError(f"replicas must be an int, not {type(value).__name__}")
+    if not 0 <= operator.index(value) <= MAX_REPLICAS:
+        raise ValueError(f"replicas must be from 0 to {MAX_REPLICAS}")
+    return operator.index(value)
+
+
+def _register(redis: Client, protection: Protection) -> None:
+    if isinstance(redis, Relay):
+        raise TypeError(
+            "redis must not be a Relay: protect_locks() needs its own connection to the server. "
+            "Pass a redis-py or valkey-py client"
+        )
+    if uses_fakeredis(redis):
+        return
+    owner = pool_or_client(redis)
+    if owner not in _protected and any(each.route.client_of(each.pool()) is owner for each in _sessions()):
+        raise RuntimeError(
+            "This client's connection pool already has unprotected locks: call protect_locks() before its first lock"
+        )
+    current = _protected.setdefault(owner, protection)
+    if current != protection:
+        raise RuntimeError(
+            f"protect_locks() was already called for this client's connection pool with replicas={current.replicas}, "
+            f"grace={current.grace}: use the same values, or a client with another pool"
+        )
+
+
+def protection_of(client: object) -> Protection | None:
+    """Return the protection that applies to a client's locks now, without I/O."""
+    owner = pool_or_client(effective_client(client))
+    try:
+        return _protected.get(owner)
+    except TypeError:  # it is not hashable or has no weak references, so it was never registered
+        return None
+
+
+def is_protected(client: object) -> bool:
+    """Tell, without I/O, whether `protect_locks` applies. False for fakeredis and under `testing.server()`."""
+    return protection_of(client) is not None
+
+
+def reject_user_token(client: object, name: str) -> None:
+    """Raise TypeError if the client is protected: redis-py's code would acquire the lock without protection."""
+    if is_protected(client):
+        raise TypeError(
+            f"lock {name!r}: protect_locks() cannot protect a lock with your own token or do_acquire(). "
+            "Acquire it without them, or through a client with another connection pool"
+        )

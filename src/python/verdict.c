@@ -1,0 +1,66 @@
+#include "python/verdict.h"
+
+#include "python/errors.h"
+#include "python/events.h"
+#include "python/session.h"
+
+#define TENTH (ARL_SECOND / 10)
+
+/* The reply comes first, because its code selects the exception class. */
+static PyObject *with_advice(const struct session *s, const struct arl_verdict *verdict, const char *advice)
+{
+    PyObject *reply = errors_get(s, verdict->request);
+
+    return reply == NULL ? PyUnicode_FromString(advice) : PyUnicode_FromFormat("%S (%s)", reply, advice);
+}
+
+/* A new reference, or NULL with an exception. */
+static PyObject *describe(const struct session *s, const struct arl_verdict *verdict)
+{
+    long long tenths = (verdict->grace_left + TENTH - 1) / TENTH;
+
+    switch (verdict->rejection) {
+    case ARL_GRACE_PERIOD:
+        return PyUnicode_FromFormat(
+            "the grace period of protect_locks() has %lld.%lld s left: no lock is granted "
+            "that soon after a failover, a restart or the first use of a server",
+            tenths / 10, tenths % 10);
+    case ARL_WAIT_FAILED:
+        return with_advice(s, verdict, "protect_locks() needs the WAIT command on a primary; ACL: +wait");
+    case ARL_TERM_FAILED:
+        return with_advice(s, verdict,
+                           "protect_locks() needs INFO and TIME in scripts, and the key arl-term; "
+                           "ACL: +info +time ~arl-term*");
+    default:
+        return PyUnicode_FromFormat(
+            "too few replicas have acknowledged the lock for protect_locks(replicas=%u), "
+            "or the server is not a primary: see its INFO replication",
+            s->replicas);
+    }
+}
+
+void verdict_report(struct session *s, arl_ns now)
+{
+    const struct arl_verdict verdict = *arl_verdict(s->engine);
+    bool was_missing = s->replicas_missing;
+    PyObject *text;
+
+    if (verdict.rejection != 0 || verdict.accepted)
+        s->replicas_missing = verdict.rejection == ARL_TOO_FEW_REPLICAS;
+    if (verdict.rejection == 0 || verdict.rejection == ARL_OUTDATED)
+        return;
+    text = describe(s, &verdict);
+    if (text == NULL) {
+        PyErr_Clear(); /* the error is reported without its text */
+        return;
+    }
+    SHARED(text);
+    errors_keep(s, verdict.request, text);
+    events_take(s, now, NULL);
+    if (verdict.rejection == ARL_GRACE_PERIOD)
+        session_check(s, PyObject_CallMethod((PyObject *)s, "_on_grace_period", "Od", text,
+                                             seconds_of(verdict.grace_left)));
+    else if (s->replicas_missing && !was_missing)
+        session_check(s, PyObject_CallMethod((PyObject *)s, "_on_missing_replicas", "O", text));
+    Py_DECREF(text);
+}

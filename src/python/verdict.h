@@ -1,0 +1,11 @@
+/* verdict.h - the error texts and warnings for replies that failover protection has rejected. */
+#ifndef PYTHON_VERDICT_H
+#define PYTHON_VERDICT_H
+
+#include "python/objects.h"
+
+/* Call it after the engine got a reply to WAIT or TERM, and before its events are taken. Runs Python code, and sets no
+ * exception. */
+void verdict_report(struct session *session, arl_ns now);
+
+#endif
