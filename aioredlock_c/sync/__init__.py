@@ -8,8 +8,17 @@
 One daemon thread per process acquires, renews and releases the locks of all threads.
 """
 
+from .._session.protection import protect_locks
 from ..exceptions import LockError, LockLostError, LockNotAcquiredError, LockNotOwnedError
 from .lock import Lock
 from .semaphore import Semaphore
 
-__all__ = ["Lock", "LockError", "LockLostError", "LockNotAcquiredError", "LockNotOwnedError", "Semaphore"]
+__all__ = [
+    "Lock",
+    "LockError",
+    "LockLostError",
+    "LockNotAcquiredError",
+    "LockNotOwnedError",
+    "Semaphore",
+    "protect_locks",
+]

@@ -28,6 +28,7 @@ from .._primitives.hold import KeyHold, ReleaseOutcome
 from .._primitives.mutex import Mutex
 from .._primitives.on_lost import ThreadCallback
 from .._primitives.protocols import ThreadId
+from .._session.protection import reject_user_token
 from .._transport.clients import Client, SyncClient
 from .._transport.prefixes import may_rewrite_keys
 from .._transport.queries import can_send_sync, key_exists, key_value
@@ -325,6 +326,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         if _entering and (outer := _entering.get((thread, id(self)))):
             outer.inner += (progress,)
         if token is not None or self._arl_replaces("do_acquire"):
+            reject_user_token(self._arl_redis, self._arl_name)
             polling = Polling(self._arl_options, wait, sleep)
             return self._arl_poll(progress, polling, redis_py_lock.encode_token(self, token))
         mutex = Mutex(self._arl_redis, self._arl_name, self._arl_name, self._arl_options)
