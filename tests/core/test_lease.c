@@ -16,7 +16,7 @@ static void belief_ends_before_the_server_does(void **state)
 {
     (void)state;
     struct arl_lease lease;
-    arl_lease_begin(&lease, 1000 * ARL_SECOND, 10 * ARL_SECOND, 1001 * ARL_SECOND);
+    arl_lease_begin(&lease, 1000 * ARL_SECOND, 10 * ARL_SECOND, ARL_NEVER, 1001 * ARL_SECOND);
     assert_int_equal(lease.valid_until, 1010 * ARL_SECOND - 102 * ARL_MS);
     assert_int_equal(lease.gone_by, 1011 * ARL_SECOND);
     arl_lease_confirm(&lease, 1000 * ARL_SECOND, ARL_MS, true, &dice, 1002 * ARL_SECOND); /* never shorter */
@@ -27,7 +27,7 @@ static void no_renewal_is_far_away(void **state)
 {
     (void)state;
     struct arl_lease lease;
-    arl_lease_begin(&lease, 0, 24 * HOUR, 0);
+    arl_lease_begin(&lease, 0, 24 * HOUR, ARL_NEVER, 0);
     arl_lease_pass(&lease, 24 * HOUR, true, &dice, 0);
     assert_in_range(lease.renew_at, 54 * ARL_SECOND, 60 * ARL_SECOND);
     assert_int_equal(arl_lease_patience(&lease), 60 * ARL_SECOND);
@@ -37,7 +37,7 @@ static void a_longer_ttl_is_asked_for_at_once(void **state)
 {
     (void)state;
     struct arl_lease lease;
-    arl_lease_begin(&lease, 0, 10 * ARL_SECOND, 0);
+    arl_lease_begin(&lease, 0, 10 * ARL_SECOND, ARL_NEVER, 0);
     arl_lease_pass(&lease, 60 * ARL_SECOND, true, &dice, ARL_SECOND);
     assert_int_equal(lease.renew_at, ARL_SECOND);
     arl_lease_pass(&lease, 11 * ARL_SECOND, false, &dice,
@@ -51,7 +51,7 @@ static void standby_has_its_limits(void **state)
 {
     (void)state;
     struct arl_lease lease;
-    arl_lease_begin(&lease, 0, 10 * ARL_SECOND, 0);
+    arl_lease_begin(&lease, 0, 10 * ARL_SECOND, ARL_NEVER, 0);
     arl_lease_pass(&lease, 10 * ARL_SECOND, true, &dice, 0);
     assert_int_equal(arl_lease_overdue_at(&lease, ARL_NEVER, 0), 4898 * ARL_MS);
     assert_int_equal(arl_lease_overdue_at(&lease, 4 * ARL_SECOND, 0), ARL_NEVER);

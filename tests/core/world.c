@@ -92,7 +92,13 @@ static void note(struct world *world, const char *format, ...)
 
 static void note_command(struct world *world, const struct arl_command *command)
 {
-    static const char *const verbs[] = {"TRY", "RENEW", "RELEASE", "JOIN", "STAY", "LEAVE", "CHECK"};
+    static const char *const verbs[] = {"TRY",   "RENEW", "RELEASE", "JOIN", "STAY",
+                                        "LEAVE", "CHECK", "WAIT",    "TERM"};
+    if (arl_is_barrier(command->verb)) {
+        note(world, "%s %u%s", verbs[command->verb], (unsigned)command->replicas,
+             command->whole ? " whole" : "");
+        return;
+    }
     memcpy(world->written[command->token[0]], command->token, ARL_TOKEN_SIZE);
     note(world, "%s t%d %lld%s", verbs[command->verb], command->token[0], (long long)(command->ttl / ARL_MS),
          command->whole ? " whole" : "");
@@ -100,9 +106,9 @@ static void note_command(struct world *world, const struct arl_command *command)
 
 static void note_event(struct world *world, const struct arl_event *event)
 {
-    static const char *const causes[] = {"",          "done",         "gave up",     "lost",
-                                         "not owned", "server error", "unreachable", "no answer",
-                                         "moved",     "no memory",    "closed",      "deferred"};
+    static const char *const causes[] = {
+        "",          "done",  "gave up",   "lost",   "not owned", "server error", "unreachable",
+        "no answer", "moved", "no memory", "closed", "deferred",  "unreplicated"};
     static const char *const reasons[] = {"", " expired", " limit", " refused", " deleted", " taken"};
     const char *owner = event->owner;
     if (event->kind == ARL_EVENT_GRANTED)

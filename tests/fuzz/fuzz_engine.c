@@ -19,6 +19,7 @@ struct owner {
     enum arl_verb verbs[COMMANDS];
     size_t count;
     uint8_t drawn;
+    bool in_order; /* a protected engine requires that of its replies */
     struct fuzz_memory memory;
 };
 
@@ -41,7 +42,8 @@ static void drain(struct owner *owner, bool may_write)
         }
         if (kind != ARL_COMMAND)
             continue;
-        memcpy(owner->token, out.command.token, ARL_TOKEN_SIZE);
+        if (!arl_is_barrier(out.command.verb))
+            memcpy(owner->token, out.command.token, ARL_TOKEN_SIZE);
         if (owner->count < COMMANDS) {
             owner->verbs[owner->count] = out.command.verb;
             owner->unanswered[owner->count++] = out.command.request;
@@ -110,12 +112,18 @@ static void use(struct owner *owner, struct fuzz_input *input, struct arl_handle
 
 static void answer(struct owner *owner, struct fuzz_input *input)
 {
-    static const int64_t values[ARL_VERBS][4] = {
-        {0, 1, 0, 1},    {-1, 0, 1, 1}, {-1, 0, 1, 1},           {-2, -1, 0, 50},
-        {-2, -1, 0, 50}, {-3, 0, 1, 2}, {-1, 1, 5000, INT64_MAX}};
+    static const int64_t values[ARL_VERBS][4] = {{0, 1, 0, 1},
+                                                 {-1, 0, 1, 1},
+                                                 {-1, 0, 1, 1},
+                                                 {-2, -1, 0, 50},
+                                                 {-2, -1, 0, 50},
+                                                 {-3, 0, 1, 2},
+                                                 {-1, 1, 5000, INT64_MAX},
+                                                 {0, 1, 1, INT64_MAX},
+                                                 {-1, 500, 60000, INT64_MAX}};
     if (owner->count == 0)
         return;
-    size_t place = fuzz_byte(input) % owner->count;
+    size_t place = fuzz_byte(input) % (owner->in_order ? 1 : owner->count);
     unsigned lot = fuzz_byte(input);
     enum arl_outcome outcome = lot < 180 ? ARL_ANSWERED : (enum arl_outcome)(lot % 7);
     FUZZ_CHECK(arl_reply(owner->engine, owner->unanswered[place], outcome,
@@ -137,7 +145,8 @@ static void stand_by(struct owner *owner, struct fuzz_input *input)
         owner->last.token = token;
     } else if (owner->last.key != NULL) {
         arl_renewed(owner->engine, &owner->last, (enum arl_outcome)fuzz_below(input, 7),
-                    1 - (int)fuzz_below(input, 3), owner->now);
+                    1 - (int)fuzz_below(input, 3), &(struct arl_barrier_replies){owner->drawn % 2, 500},
+                    owner->now);
     }
 }
 
@@ -187,10 +196,10 @@ static void step(struct owner *owner, struct fuzz_input *input)
     drain(owner, lot % 5 != 0);
 }
 
-int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+static void run(const uint8_t *data, size_t size, bool protect)
 {
     struct fuzz_input input = {data, data + size};
-    struct owner owner = {.now = ARL_SECOND};
+    struct owner owner = {.now = ARL_SECOND, .in_order = protect};
     const struct arl_settings settings = {.alloc = fuzz_alloc,
                                           .release = fuzz_release,
                                           .draw = draw,
@@ -200,6 +209,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
                                           .repeats = fuzz_below(&input, 4) == 0};
     owner.engine = arl_new(&settings);
     FUZZ_CHECK(owner.engine != NULL);
+    if (protect)
+        arl_protect(owner.engine, (uint32_t)(settings.seed % 2), 2 * ARL_SECOND);
     while (fuzz_more(&input))
         step(&owner, &input);
     owner.memory.fail = 0;
@@ -209,5 +220,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     arl_del(owner.engine);
     FUZZ_CHECK(owner.memory.out == 0);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+    run(data, size, false);
+    run(data, size, true);
     return 0;
 }

@@ -98,7 +98,7 @@ struct answers {
 static enum arl_verb awaited(const struct plan *plan, size_t reply)
 {
     unsigned fixed = plan->verbs & 7;
-    if (fixed < ARL_VERBS)
+    if (fixed < 7)
         return (enum arl_verb)fixed;
     return (enum arl_verb)((reply * (plan->verbs >> 3) + reply / 3) % (ARL_VERBS + 1));
 }

@@ -62,6 +62,23 @@ static void each_verb(void **state)
     assert_int_equal(blocks, 0);
 }
 
+static void a_barrier(void **state)
+{
+    (void)state;
+    char expected[256];
+    struct resp_buffer buffer = {.memory = &memory, .term_key = "arl-term", .term_key_length = 8};
+    struct arl_command command = {.verb = ARL_WAIT, .replicas = 2, .ttl = 500 * ARL_MS};
+    assert_int_equal(resp_format(&buffer, &command), 0);
+    expect(&buffer, "*3\r\n$4\r\nWAIT\r\n$1\r\n2\r\n$3\r\n500\r\n");
+    command.verb = ARL_TERM;
+    assert_int_equal(resp_format(&buffer, &command), 0);
+    snprintf(expected, sizeof(expected),
+             "*5\r\n$7\r\nEVALSHA\r\n$40\r\n%s\r\n$1\r\n1\r\n$8\r\narl-term\r\n$1\r\n2\r\n",
+             resp_verbs[ARL_TERM].script->sha1);
+    expect(&buffer, expected);
+    resp_buffer_free(&buffer);
+}
+
 static void queues_of_a_cluster(void **state)
 {
     (void)state;
@@ -181,9 +198,13 @@ static void digests_are_those_of_the_texts(void **state)
     char digest[RESP_SHA1_LENGTH + 1];
     for (int verb = ARL_RENEW; verb < ARL_VERBS; verb++) {
         const struct resp_script *script = resp_verbs[verb].script;
+        if (verb == ARL_WAIT)
+            continue;
         sha1(script->text, digest);
         assert_string_equal(script->sha1, digest);
     }
+    sha1(resp_replicated_check.text, digest);
+    assert_string_equal(resp_replicated_check.sha1, digest);
     assert_null(resp_verbs[ARL_TRY].script);
 }
 
@@ -191,6 +212,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(each_verb),
+        cmocka_unit_test(a_barrier),
         cmocka_unit_test(queues_of_a_cluster),
         cmocka_unit_test(label_stands_behind_the_token),
         cmocka_unit_test(without_memory_nothing_changes),

@@ -1,0 +1,310 @@
+"""`protect_locks` on real servers. tests/core/test_barrier.c has the exact rules."""
+
+import asyncio
+import re
+import time
+from unittest import mock
+
+import pytest
+import redis
+import redis.asyncio
+from redis.exceptions import ResponseError
+from support import tls
+from support.clients import client_of
+from support.exclusion import assert_exclusive
+from support.forms import Form, done
+from support.protected import await_replicas, end_grace_period, replicated, suspended
+from support.servers import running_server
+from support.waiting import aeventually, eventually
+
+from aioredlock_c import Lock, LockLostError, Redisson, Relay, protect_locks, stats, sync, testing
+from aioredlock_c._session.protection import is_protected
+
+
+@pytest.fixture(scope="module")
+def pair(any_server):
+    with replicated(any_server.kind) as servers:
+        yield servers
+
+
+@pytest.fixture
+def primary(pair):
+    pair[0].admin().flushall()
+    end_grace_period(pair[0])
+    await_replicas(pair[0], 1)
+    return pair[0]
+
+
+@pytest.fixture(params=["asyncio", "sync"])
+def form(request, primary):
+    return Form(request.param == "sync", primary)
+
+
+def logged(caplog, text):
+    return [record for record in caplog.records if text in record.getMessage()]
+
+
+# ---- the call ----
+
+
+def test_bad_arguments():
+    client = redis.asyncio.Redis(port=1)
+    for error, name, values in [
+        (TypeError, "replicas", [None, True, 1.0, "1"]),
+        (ValueError, "replicas", [-1, 2**64]),
+        (TypeError, "grace", [None, "1"]),
+        (ValueError, "grace", [0, float("inf"), float("nan")]),
+        (TypeError, "redis", [None, "redis://", client.pipeline(), Relay(client.execute_command)]),
+    ]:
+        for value in values:
+            with pytest.raises(error, match=name):
+                protect_locks(**{"redis": client, "replicas": 0, name: value})
+    assert not is_protected(client)
+
+
+def test_a_pool_has_one_setting():
+    client = redis.Redis(port=1)
+    sibling = redis.Redis(connection_pool=client.connection_pool)
+    sync.protect_locks(client, replicas=1)
+    assert is_protected(sibling)
+    protect_locks(sibling, replicas=1, grace=10)
+    with pytest.raises(RuntimeError, match="replicas=1, grace=10"):
+        protect_locks(sibling, replicas=0)
+
+
+def test_an_unprotected_client_sends_no_barrier_and_stays_so(form):
+    async def main(client):
+        form.admin.delete("arl-term")
+        async with form.block(form.Lock(client, "job")):
+            with pytest.raises(RuntimeError, match="before its first lock"):
+                protect_locks(client, replicas=0)
+        assert not form.admin.exists("arl-term")
+
+    form.run(main)
+
+
+def test_test_doubles_are_not_affected():
+    real = redis.Redis(port=1)
+    with testing.server():
+        for client in real, mock.Mock(), None:
+            protect_locks(client, replicas=1)
+            with sync.Lock(client, "job", blocking=False):
+                assert not is_protected(client)
+    assert is_protected(real)
+
+
+def test_fakeredis_is_not_affected():
+    pytest.importorskip("lupa")
+    client = pytest.importorskip("fakeredis").FakeRedis()
+    protect_locks(client, replicas=1)
+    with sync.Lock(client, "job", blocking=False):
+        assert not is_protected(client)
+
+
+# ---- normal operation ----
+
+
+def test_locks_and_permits_are_replicated_before_they_are_granted(form, pair):
+    async def main(client):
+        protect_locks(client, replicas=1)
+        async with form.block(form.Lock(client, "job")):
+            assert pair[1].admin().exists("job")
+        form.admin.script_flush()
+        async with form.block(form.Semaphore(client, "api", 1)):
+            assert pair[1].admin().exists("api:permit-1")
+
+    form.run(main)
+
+
+def test_a_timed_lock_keeps_its_ttl(form):
+    async def main(client):
+        protect_locks(client, replicas=1)
+        async with form.block(form.Lock(client, "job", timeout=3600)) as lock:
+            await done(lock.extend(1000))
+            assert 0 < lock.remaining() < 10
+            assert 4500 < form.admin.ttl("job") < 4610
+
+    form.run(main)
+
+
+@pytest.mark.mutual_exclusion
+def test_protected_and_unprotected_clients_share_a_queue(run, primary):
+    async def main(client):
+        protect_locks(client, replicas=1)
+        async with client_of(primary) as plain:
+            lock = Redisson(client, "job", retry_count=None)
+            async with Redisson(plain, "job"):
+                waiting = asyncio.ensure_future(lock.acquire())
+                await aeventually(lambda: stats(client)["queued_now"])
+                assert not waiting.done()
+            assert await waiting
+            assert not await Lock(plain, "redisson:job").acquire(blocking=False)
+            await lock.release()
+
+    run(main, primary)
+
+
+# ---- failing closed ----
+
+
+def test_the_grace_period_is_explained(form, caplog):
+    async def main(client):
+        protect_locks(client, replicas=0, grace=600)
+        form.admin.flushall()
+        for lock in form.Lock(client, "job"), form.Semaphore(client, "api", 2):
+            with pytest.raises(ResponseError, match="grace period") as raised:
+                await done(lock.acquire(blocking=False))
+            assert 540 < float(re.search(r"([\d.]+) s left", str(raised.value))[1]) <= 600
+        await aeventually(lambda: form.admin.keys() == [b"arl-term"])
+        assert len(logged(caplog, "s left")) == 1
+
+    form.run(main)
+
+
+def test_a_waiter_outlasts_missing_replicas(run, primary, pair, caplog):
+    async def main(client):
+        protect_locks(client, replicas=1)
+        lock = Lock(client, "job")
+        with suspended(pair[1]):
+            waiting = asyncio.ensure_future(lock.acquire())
+            with pytest.raises(ResponseError, match="replicas"):
+                await Lock(client, "other").acquire(blocking=False)
+            assert not waiting.done()
+        assert await waiting
+        await lock.release()
+        assert len(logged(caplog, "too few replicas")) == 1
+
+    run(main, primary)
+
+
+def test_a_user_token_is_refused(form):
+    class Custom(form.Lock):
+        def do_acquire(self, token):
+            raise AssertionError
+
+    async def main(client):
+        protect_locks(client, replicas=0)
+        for lock, token in (form.Lock(client, "job"), "mine"), (Custom(client, "job"), None):
+            with pytest.raises(TypeError, match="protect_locks.*token"):
+                await done(lock.acquire(token=token))
+        assert not form.admin.exists("job")
+
+    form.run(main)
+
+
+def test_a_fallback_to_a_relay_is_refused(form, monkeypatch):
+    monkeypatch.setattr("aioredlock_c._transport.detect.DirectRoute", mock.Mock(side_effect=AttributeError))
+
+    async def main(client):
+        protect_locks(client, replicas=0)
+        with pytest.raises(TypeError, match="protect_locks.*relay"):
+            await done(form.Lock(client, "job").acquire())
+
+    form.run(main)
+
+
+def test_each_missing_permission_is_named(run, server_kind):
+    base = "reset on nopass ~job* +set +get +del +pexpire +pttl +eval +evalsha +hello +ping".split()
+    needed = {"+wait", "+info", "+time", "~arl-term*"}
+
+    async def acquire_with(permissions):
+        server.admin().execute_command("ACL", "SETUSER", "locks", *base, *permissions)
+        async with client_of(server, username="locks", password="unused") as client:
+            protect_locks(client, replicas=1)
+            async with Lock(client, "job"):
+                pass
+
+    async def main():
+        for missing in needed:
+            with pytest.raises(ResponseError, match=f"protect_locks.*{re.escape(missing)}"):
+                await acquire_with(needed - {missing})
+            await aeventually(lambda: not server.admin().exists("job"))
+        await acquire_with(needed)
+
+    with replicated(server_kind) as (server, _):
+        run(main)
+
+
+def test_other_data_in_the_term_key_is_kept(run, primary):
+    async def main(client):
+        protect_locks(client, replicas=0)
+        await client.set("arl-term", "data")
+        with pytest.raises(ResponseError, match="arl-term holds other data"):
+            await Lock(client, "job").acquire()
+        assert await client.get("arl-term") == b"data"
+
+    run(main, primary)
+
+
+# ---- faults ----
+
+
+@pytest.mark.mutual_exclusion
+def test_a_restart_from_a_snapshot_starts_a_grace_period(run, server_kind, caplog):
+    async def main(client):
+        protect_locks(client, replicas=0, grace=600)
+        end_grace_period(server)
+        server.admin().save()
+        async with Lock(client, "job") as lock:
+            before = await lock.fence()
+        server.process.kill()
+        server.restart()
+        waiting = asyncio.ensure_future(lock.acquire())
+        await aeventually(lambda: logged(caplog, "grace period"), 30)
+        assert not waiting.done()
+        server.admin().connection_pool.disconnect()
+        end_grace_period(server)
+        assert await waiting
+        assert await lock.fence() > before
+        await lock.release()
+
+    with running_server(server_kind) as server:
+        run(main, server)
+
+
+@pytest.mark.wall_clock
+def test_the_watchdog_keeps_locks_only_while_replicas_acknowledge(run, primary, pair):
+    async def main(client):
+        protect_locks(client, replicas=1, grace=0.8)
+        locks = Lock(client, "renewed"), Lock(client, "timed", timeout=3600)
+        for lock in locks:
+            await lock.acquire()
+        eventually(lambda: stats(client)["standby_renewals"] >= 4)  # blocks the loop
+        assert all(lock.is_locked() for lock in locks)
+        with suspended(pair[1]):
+            time.sleep(0.9)
+            assert_exclusive(not any(lock.is_locked() for lock in locks))
+        for lock in locks:
+            with pytest.raises(LockLostError, match="expired"):
+                await lock.release()
+        await aeventually(lambda: primary.admin().keys() == ["arl-term"])
+
+    run(main, primary)
+
+
+@pytest.mark.wall_clock
+def test_an_isolated_primary_cannot_confirm_a_key_without_expiry(run, primary, pair):
+    async def main(client):
+        protect_locks(client, replicas=1, grace=0.8)
+        lock = Lock(client, "job", timeout=3600)
+        await lock.acquire()
+        await client.persist("job")
+        await_replicas(primary, 1)
+        with suspended(pair[1]):
+            await asyncio.sleep(0.9)
+            assert_exclusive(not lock.is_locked())
+
+    run(main, primary)
+
+
+@pytest.mark.exact
+def test_over_tls(run, primary, pair, tmp_path):
+    async def main():
+        client = redis.asyncio.Redis(host=tls.NAME, port=proxy.port, ssl=True, ssl_ca_certs=str(authority))
+        protect_locks(client, replicas=1)
+        async with Lock(client, "job"):
+            assert pair[1].admin().exists("job")
+
+    proxy, authority = tls.relay(primary.host, primary.port, tmp_path)
+    with proxy:
+        run(main)
