@@ -35,9 +35,9 @@ def test_keys_and_values_are_arguments() -> None:
     for text, _ in _core._scripts().values():
         assert "redisson" not in text
         for call in re.findall(r"redis\.p?call\(([^)]*)\)", text):
-            command, what = (word.strip() for word in call.split(",")[:2])
-            if "PUB" not in command:
-                assert what in ("KEYS[1]", "K", "Q", "Q .. ':' .. me", "Q .. ':' .. value"), call
+            command, *arguments = (word.strip() for word in call.split(","))
+            if not re.search("PUB|INFO|TIME", command):
+                assert arguments[0] in ("term_key", "K", "Q", "Q .. ':' .. me", "Q .. ':' .. value"), call
 
 
 def test_the_documented_rights_suffice(run: Run, server: Server, key: str) -> None:

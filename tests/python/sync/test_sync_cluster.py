@@ -10,12 +10,13 @@ import pytest
 import redis
 import valkey
 from support.clusters import Cluster, call, running_cluster
+from support.protected import end_grace_period
 from support.servers import HOST, found_binaries
 from support.waiting import eventually
 
 from aioredlock_c import LockLostError
 from aioredlock_c.__main__ import main as command
-from aioredlock_c.sync import Lock
+from aioredlock_c.sync import Lock, protect_locks
 
 
 @pytest.fixture(scope="module")
@@ -73,3 +74,22 @@ def test_a_key_moves_and_a_replica_takes_over(cluster: Cluster) -> None:
         lock.ensure_held()
         second.ensure_held()
     assert not replica.admin().exists(name) and not cluster.primaries[1].admin().exists(other)
+
+
+@pytest.mark.wall_clock
+def test_protection_applies_to_each_node(cluster: Cluster) -> None:
+    primary, replica = cluster.first_shard()
+    client: Any = redis.RedisCluster(host=HOST, port=primary.port)
+    protect_locks(client, replicas=0, grace=600)
+    for node in *cluster.primaries[1:], primary:
+        slots = cluster.slots(node)
+        name, other, *_ = (f"p{i}" for i in range(100) if client.keyslot(f"p{i}") in slots)
+        with pytest.raises(redis.ResponseError, match="grace period"):
+            Lock(client, name).acquire(blocking=False)
+        (term_key,) = node.admin().keys("arl-term:*")
+    end_grace_period(primary, term_key)
+    with Lock(client, name, timeout=600) as lock:
+        cluster.take_over(replica)
+        lock.extend(1)
+        with pytest.raises(redis.ResponseError, match="grace period"):
+            Lock(client, other).acquire(blocking=False)

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import gc
 import time
 from collections.abc import Iterator
 
 import pytest
+from redis.exceptions import ResponseError
 from redis.sentinel import Sentinel
+from support.protected import await_replicas, end_grace_period
 from support.sentinels import NAME, PATIENCE, Watched, watched_master
 from support.servers import found_binaries
 from support.waiting import eventually
 
-from aioredlock_c.sync import Lock
+from aioredlock_c.sync import Lock, protect_locks
 
 
 @pytest.fixture(scope="module")
@@ -19,6 +22,7 @@ def watched() -> Iterator[Watched]:
     with watched_master(next(iter(found_binaries()))) as found:
         eventually(found.is_settled, PATIENCE, "the servers do not settle")
         yield found
+        gc.collect()  # a client that outlives the sentinels would log warnings in later tests
 
 
 @pytest.mark.wall_clock
@@ -43,3 +47,20 @@ def test_a_held_lock_moves_in_a_failover(watched: Watched) -> None:
 def test_a_client_of_replicas_is_refused(watched: Watched) -> None:
     with pytest.raises(TypeError, match="replicas"):
         Lock(Sentinel(watched.addresses).slave_for(NAME), "x")
+
+
+@pytest.mark.wall_clock
+def test_a_protected_lock_moves_and_others_wait_for_the_grace_period(watched: Watched) -> None:
+    eventually(watched.is_settled, PATIENCE)
+    former = watched.master()
+    end_grace_period(former)
+    client = Sentinel(watched.addresses).master_for(NAME)
+    protect_locks(client, replicas=1, grace=600)
+    with Lock(client, "protected", timeout=600) as lock:
+        await_replicas(former, 2)
+        term = former.admin().get("arl-term")
+        watched.failover()
+        eventually(lambda: watched.master().admin().get("arl-term") != term, PATIENCE)
+        lock.extend(1)
+        with pytest.raises(ResponseError, match="grace period"):
+            Lock(client, "another").acquire(blocking=False)
