@@ -18,7 +18,8 @@ for path in [*(ROOT / "src").rglob("*.[ch]"), *(ROOT / "aioredlock_c").rglob("*.
 PLACE = re.compile(r"`(\w+\.\w+)`: (`[^`]+`(?:, `[^`]+`)*)")
 NUMBER = re.compile(r"(?<!\S)(\d[\d,]*(?:\.\d+)?)( ms| s)?\b")
 CONSTANT = re.compile(r"#define (\w+) \(\d+ \* ARL_(?:MS|SECOND)\)| ([A-Z_]+) = \d+\.\d+ #")
-KNOWN = {"ARL_MS": 0.001, "ARL_SECOND": 1.0, "ttl": 10.0}  # the page's lease lasts 10 s
+# The page's lease lasts 10 s.
+KNOWN = {"ARL_MS": 0.001, "ARL_SECOND": 1.0, "ttl": 10.0, "lease": 10.0, "period": float}
 
 
 def value_of(name: str, file: str) -> float | None:
