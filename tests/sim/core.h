@@ -10,8 +10,10 @@
 #define CORE_FUNCTIONS(F) \
     F(new) F(del) F(close) F(acquire) F(confirm) F(remaining) F(release) F(extend) F(drop) F(state) F(token) \
     F(connected) F(disconnected) F(awaited) F(reply) F(push) F(tick) F(next) \
-    F(overdue) F(renewed)
+    F(overdue)
 /* clang-format on */
+
+struct arl_barrier_replies; /* earlier releases do not declare it */
 
 struct core {
 #define F(name) __typeof__(arl_##name) *name;
@@ -22,6 +24,7 @@ struct core {
                        uint32_t retries, bool repeats);
     void (*unreachable)(struct arl_engine *engine, bool final, int failures, arl_ns since, arl_ns now);
     void (*redirect)(struct arl_engine *engine, struct arl_command *out, arl_ns now);
+    void (*renewed)(struct arl_engine *engine, const struct arl_command *command, enum arl_outcome outcome, int64_t value, const struct arl_barrier_replies *barrier, arl_ns now);
     bool oldest; /* of commit 0649f82: no heartbeat keys, and long pauses after errors */
 
     /* For the judges, who look without changing anything: */

@@ -18,16 +18,25 @@ double crew_seconds(void)
 }
 
 /* What kind of schedule a seed is: the same whichever other seeds are run. */
-static bool is_safe(const struct options *options, uint64_t seed)
+static enum kind kind_of(const struct options *options, uint64_t seed)
 {
-    if (options->safe && options->unsafe)
-        return seed % 4 != 3;
-    return options->safe;
+    bool safe = options->kinds >> KIND_SAFE & 1, unsafe = options->kinds >> KIND_UNSAFE & 1;
+    if (options->kinds >> KIND_FAILOVER & 1 && (!safe || seed % 16 >= 8))
+        return KIND_FAILOVER;
+    return safe && (!unsafe || seed % 4 != 3) ? KIND_SAFE : KIND_UNSAFE;
+}
+
+static void count_failover(const struct sim *sim, struct totals *totals)
+{
+    totals->failovers[sim->plan.control]++;
+    totals->overlaps[sim->plan.control] += sim->overlapped;
+    for (int i = 0; sim->plan.control == CONTROL_NONE && i < SEEN_KINDS; i++)
+        totals->seen[i] += sim->seen[i];
 }
 
 static void run_seed(struct sim *sim, const struct options *options, struct totals *totals, uint64_t seed)
 {
-    if (sim_run(sim, seed, is_safe(options, seed), (seed >> 2) % 2 == 0) != 0) {
+    if (sim_run(sim, seed, kind_of(options, seed), (seed >> 2) % 2 == 0) != 0) {
         totals->found[sim->guilty]++;
         fflush(stdout);
         if (!options->go_on)
@@ -40,6 +49,8 @@ static void run_seed(struct sim *sim, const struct options *options, struct tota
     totals->stalls += sim->stalls;
     totals->kept += sim->kept;
     totals->queued += sim->queued;
+    if (sim->plan.failover)
+        count_failover(sim, totals);
 }
 
 /* Takes seeds, a block at a time, until there are enough. What is taken is run, so that no seed is left out. */
@@ -61,6 +72,16 @@ static void work(const struct options *options, struct totals *totals)
     free(sim);
 }
 
+static void print_failovers(struct totals *totals)
+{
+    for (int i = 0; i < CONTROLS; i++)
+        printf("failover, %s: two holders in %ld of %ld schedules\n", plan_control_name((enum control)i),
+               totals->overlaps[i], totals->failovers[i]);
+    puts("schedules inside the guarantee in which:");
+    for (int i = 0; i < SEEN_KINDS; i++)
+        printf("%10ld  %s\n", totals->seen[i], coverage_name((enum seen)i));
+}
+
 static void print_totals(const struct options *options, struct totals *totals, double seconds)
 {
     printf("seeds %llu to %llu: %ld schedules, %ld count; %.1f s, %.0f a minute\n",
@@ -69,6 +90,8 @@ static void print_totals(const struct options *options, struct totals *totals, d
     printf("%ld acquisitions, %ld leases by the server's queue, %ld faults, %ld of them blocked loops; "
            "%ld renewals by standbys\n",
            totals->acquisitions, totals->queued, totals->faults, totals->stalls, totals->kept);
+    if (totals->failovers[CONTROL_NONE] > 0 && !options->trace)
+        print_failovers(totals);
     for (int judge = JUDGE_NONE + 1; judge < JUDGES; judge++) {
         if (totals->found[judge] > 0)
             printf("judge %s: %ld findings\n", sim_judge_name((enum judge)judge), totals->found[judge]);

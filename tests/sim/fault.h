@@ -41,6 +41,13 @@ enum fault_kind {
     FAULT_GO_BACK,                   /* failover to a copy that is behind, at times without the queues */
     FAULT_CLOCK,                     /* the server's wall clock is set forward: keys end early */
     FAULT_TWO_MASTERS,               /* the same failover, but the old master goes on for who has not heard */
+    /* of failover schedules, which have the safe ones too (failover.c) */
+    FAULT_PROMOTE,   /* any other server becomes the primary; the rest learn of it one by one */
+    FAULT_CRASH,     /* a server restarts, empty or from a snapshot */
+    FAULT_PARTITION, /* some servers are cut off from the others */
+    FAULT_RESYNC,    /* a primary's replicas reconnect */
+    FAULT_FLUSH,     /* FLUSHALL */
+    FAULT_MISDIRECT, /* a process connects to an arbitrary server */
     FAULT_KINDS
 };
 

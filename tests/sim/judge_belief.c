@@ -79,7 +79,7 @@ static bool agrees(const struct task *task)
 /* Was it connected long ago, and K not its own even before that? */
 static bool should_know(const struct sim *sim, const struct process *process, int key)
 {
-    return sim->records[key].since < process->connected_at &&
+    return !sim->plan.failover && sim->records[key].since < process->connected_at &&
            judge_is_undisturbed(sim, process, sim->now - CONFIRMS - 4 * sim->plan.delay);
 }
 
@@ -97,6 +97,8 @@ static void judge_task(struct sim *sim, const struct process *process, const str
         (sim->plan.safe || should_know(sim, process, task->key)))
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, but k%d has %u", process->index,
                   task->index, token, task->key, sim->server.keys[task->key].token);
+    if (sim->plan.failover)
+        judge_exclusion(sim, task, token);
     judge_timed_holder(sim, task);
     if (ledger_token(&sim->ledger, token)->lost)
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, which was reported lost", process->index,
@@ -144,6 +146,8 @@ static bool may_end(const struct sim *sim, const struct task *task, enum arl_cau
     arl_ns waited = (sim->now - task->asked_at) * 102 / 100 + ARL_MS;
     if ((task->stage != STAGE_WAITING && task->stage != STAGE_GRANTED) || cause == ARL_CLOSED)
         return true;
+    if (cause == ARL_UNREPLICATED)
+        cause = ARL_NO_ANSWER;
     bool away = cause == ARL_UNREACHABLE || cause == ARL_SERVER_ERROR || cause == ARL_MOVED;
     arl_ns for_good = cause == ARL_UNREACHABLE ? process->final_since : process->refused_at;
     if (away && (for_good >= task->asked_at || process->core->oldest))
@@ -168,6 +172,7 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
     bool lost = event->cause == ARL_LOST, reason = lost || event->cause == ARL_NOT_OWNED;
     int process = task->process->index;
     judge_timed_event(sim, task, event);
+    judge_failover_event(sim, task, event);
     if (event->kind == ARL_EVENT_EXTENDED) {
         if (!task->extending)
             sim_blame(sim, JUDGE_BELIEF, "p%d.%d: an answer to no extension", process, task->index);

@@ -1,11 +1,12 @@
 /* main.c - schedules in a row, or one with its trace.
  *
- *   sim [-n COUNT] [-s FIRST_SEED] [-k safe|unsafe|both] [-t SECONDS] [-c JOBS] [-j JUDGE] [-g] [-v]
+ *   sim [-n COUNT] [-s FIRST_SEED] [-k safe|unsafe|both|failover|all] [-t SECONDS] [-c JOBS] [-j JUDGE] [-g] [-v]
  *
  * Runs COUNT schedules that count (too little traffic does not) with consecutive seeds, for at most SECONDS,
- * in JOBS processes; every second four are brief; with `both` every fourth is unsafe. -j lets this judge
- * judge alone (belief, wire, liveness), -g goes on after a finding and counts how many each judge
- * made, -v prints the trace. Exits with 1 where a judge found something. */
+ * in JOBS processes; every second four are brief; with `both` every fourth is unsafe, and with `all` half
+ * are failover schedules instead. -j lets this judge judge alone (belief, wire, liveness, exclusion),
+ * -g goes on after a finding and counts how many each judge made, -v prints the trace.
+ * Exits with 1 where a judge found something. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -16,7 +17,7 @@
 static int usage(void)
 {
     fputs(
-        "usage: sim [-n count] [-s first seed] [-k safe|unsafe|both] [-t seconds] [-c jobs] [-j judge] [-g] [-v]\n",
+        "usage: sim [-n count] [-s first seed] [-k safe|unsafe|both|failover|all] [-t seconds] [-c jobs] [-j judge] [-g] [-v]\n",
         stderr);
     return -1;
 }
@@ -30,6 +31,17 @@ static int read_judge(struct options *options, const char *name)
         }
     }
     return usage();
+}
+
+static int read_kinds(struct options *options, const char *name)
+{
+    options->kinds = 0;
+    for (int kind = 0; kind < KINDS; kind++) {
+        if (strcmp(name, plan_kind_name((enum kind)kind)) == 0 || strcmp(name, "all") == 0 ||
+            (strcmp(name, "both") == 0 && kind != KIND_FAILOVER))
+            options->kinds |= 1u << kind;
+    }
+    return options->kinds != 0 ? 0 : usage();
 }
 
 static int read_option(struct options *options, char letter, const char *value)
@@ -50,9 +62,7 @@ static int read_option(struct options *options, char letter, const char *value)
     case 'j':
         return read_judge(options, value);
     default:
-        options->safe = strcmp(value, "unsafe") != 0;
-        options->unsafe = strcmp(value, "safe") != 0;
-        return 0;
+        return read_kinds(options, value);
     }
 }
 
@@ -75,7 +85,7 @@ static int read_options(struct options *options, int count, char **words)
 int main(int count, char **words)
 {
     struct options options = {
-        .first = 1, .count = 1000, .seconds = 1e9, .jobs = 1, .judges = ~0u, .safe = true, .unsafe = true};
+        .first = 1, .count = 1000, .seconds = 1e9, .jobs = 1, .judges = ~0u, .kinds = ~0u};
     if (read_options(&options, count, words) != 0)
         return 2;
     if (core_releases[0] == NULL)

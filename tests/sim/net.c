@@ -96,6 +96,18 @@ static struct message *arrived(struct conn *conn, struct alarm *alarm, enum lane
     return message;
 }
 
+/* A command has reached a server that crashed. Once that runs again, it resets the connection. */
+static void lose_command(struct sim *sim, struct conn *conn, struct message *message)
+{
+    give_message(sim, message);
+    if (!conn->open)
+        let_go(sim, conn);
+    else if (conn->owner == OWNER_STANDBY)
+        (void)standby_cut(sim, conn->process);
+    else if (sim->replication.hosts[conn->master].up)
+        process_cut(sim, conn->process);
+}
+
 static void ring_command(struct sim *sim, struct alarm *alarm)
 {
     struct conn *conn = ALARM_OF(alarm, struct message, alarm)->conn;
@@ -104,9 +116,19 @@ static void ring_command(struct sim *sim, struct alarm *alarm)
         return;
     }
     struct message *message = arrived(conn, alarm, LANE_COMMANDS);
+    bool dead = sim->plan.failover && replication_is_dead(sim, conn);
+    if (sim->plan.failover && !dead && replication_blocks(sim, conn, &message->command)) {
+        agenda_set(&sim->agenda, alarm, conn->wait_until);
+        return;
+    }
+    conn->wait_until = 0;
     if (&message->alarm != alarm) { /* its own alarm rings for the other one */
         agenda_set(&sim->agenda, alarm, message->alarm.at);
         agenda_unset(&sim->agenda, &message->alarm);
+    }
+    if (dead) {
+        lose_command(sim, conn, message);
+        return;
     }
     message->answer = sim_execute(sim, conn, message);
     arl_link_remove(&message->link);
@@ -122,15 +144,25 @@ static void ring_command(struct sim *sim, struct alarm *alarm)
     }
 }
 
+static void wake(struct sim *sim, struct conn *conn)
+{
+    ARL_EACH (struct message, message, &conn->commands) {
+        if (message->arrives_at <= sim->now)
+            agenda_set(&sim->agenda, &message->alarm, sim->now);
+    }
+}
+
 void net_wake_server(struct sim *sim)
 {
-    for (struct arl_link *link = sim->net.conns.next; link != &sim->net.conns; link = link->next) {
-        struct arl_link *commands = &ARL_OF(link, struct conn, link)->commands;
-        for (struct arl_link *each = commands->next; each != commands; each = each->next) {
-            struct message *message = ARL_OF(each, struct message, link);
-            if (message->arrives_at <= sim->now)
-                agenda_set(&sim->agenda, &message->alarm, sim->now);
-        }
+    ARL_EACH (struct conn, conn, &sim->net.conns)
+        wake(sim, conn);
+}
+
+void net_wake_waits(struct sim *sim)
+{
+    ARL_EACH (struct conn, conn, &sim->net.conns) {
+        if (conn->wait_until != 0)
+            wake(sim, conn);
     }
 }
 
@@ -240,6 +272,12 @@ struct conn *net_open(struct sim *sim, enum owner owner, struct process *process
                           .relays = relays,
                           .open = true,
                           .heard.ring = ring_heard};
+    if (sim->plan.failover) {
+        if (owner == OWNER_STANDBY && dice_chance(&sim->dice, 70)) /* its address is as old as the loop's */
+            conn->master = process->master;
+        const struct host *host = &sim->replication.hosts[conn->master];
+        conn->crashes = host->up ? host->crashes : -1;
+    }
     arl_link_init(&conn->link);
     arl_link_init(&conn->held_back);
     arl_link_init(&conn->commands);

@@ -37,7 +37,10 @@ struct conn {
     struct process *process; /* NULL for a poller's */
     struct poller *poller;
     uint64_t listener; /* its channel; 0: none */
-    int master;        /* of how many masters it leads to this one */
+    int master;        /* of how many masters it leads to this one; in a failover schedule, the host */
+    int crashes; /* of that host, when the connection was made */
+    int64_t written; /* the replication offset of its last write */
+    arl_ns wait_until; /* ns: the timeout of the WAIT that blocks it; 0: none does */
     bool open;         /* for its owner */
     bool silent;       /* nothing arrives any more, and nobody says so */
     bool relays;
@@ -54,6 +57,12 @@ struct net {
     struct arl_link closed; /* likewise, free to be used */
     struct arl_link spare;  /* messages, likewise */
 };
+
+/* Is it a WAIT or a TERM, which concern no key and no token? */
+static inline bool net_is_barrier(const struct message *message)
+{
+    return message->command.verb == ARL_WAIT || message->command.verb == ARL_TERM;
+}
 
 void net_start(struct sim *sim);
 void net_free(struct net *net);
@@ -74,6 +83,9 @@ void net_push(struct sim *sim, uint64_t listener, int key, uint32_t token);
 
 /* The server does not wait any longer: what has arrived is executed now. */
 void net_wake_server(struct sim *sim);
+
+/* Lets each WAIT return that is no longer blocked. */
+void net_wake_waits(struct sim *sim);
 
 /* Hands on everything that has arrived by now (a loop that goes on). */
 void net_deliver_arrived(struct sim *sim, struct conn *conn);

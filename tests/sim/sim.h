@@ -2,13 +2,16 @@
  *
  * Everything follows from a 64-bit seed. What a schedule is made of has a file each: plan, clock, agenda and
  * dice; server and net; process (an engine, its loop and its connection), task (a user of it), standby,
- * poller; fault; ledger (every token and what became of it); judge_*. */
+ * poller; fault; ledger (every token and what became of it); judge_*. Failover schedules add node, replication,
+ * failover and coverage. */
 #ifndef SIM_SIM_H
 #define SIM_SIM_H
 
 #include <stddef.h>
 
 #include "agenda.h"
+#include "coverage.h"
+#include "failover.h"
 #include "fault.h"
 #include "judge.h"
 #include "ledger.h"
@@ -16,10 +19,12 @@
 #include "plan.h"
 #include "poller.h"
 #include "process.h"
+#include "replication.h"
 #include "server.h"
 
 struct sim {
     uint64_t seed;
+    enum kind kind;
     arl_ns now; /* ns: true time, which is the server's */
     struct agenda agenda;
     struct dice dice;
@@ -27,7 +32,7 @@ struct sim {
     struct server server;
     struct server former;     /* the master before it, which some processes take for the master still */
     bool former_refuses;      /* it has no replica, and min-replicas-to-write is set */
-    int masters;              /* how many there were before this one */
+    int masters;              /* how many there were before this one; in a failover schedule, the primary's index */
     struct alarm expiry;      /* the next key of the server's ends */
     arl_ns silent_until;      /* ns: until then the server executes nothing; its clock goes on */
     arl_ns refuses_until;     /* ns: until then it answers everything with .. */
@@ -37,6 +42,10 @@ struct sim {
     int admitted;             /* .. of which so many came .. */
     arl_ns admitted_in;       /* .. in this second */
     char key_names[KEYS_MAX][KEY_LENGTH_MAX + 1]; /* "k0", "k1", .., padded to the plan's length */
+    struct replication replication; /* replaces `server` and `former` in a failover schedule */
+    arl_ns primary_since; /* ns: when its primary last changed or lost data; 0: never */
+    bool seen[SEEN_KINDS];
+    bool overlapped; /* two holders had one key */
     struct net net;
     struct process processes[PROCESSES_MAX];
     struct poller pollers[POLLERS_MAX];
@@ -61,7 +70,7 @@ struct sim {
 
 /* Runs the schedule of a seed. 0, or 1 where a judge found something (sim->guilty, and it was printed).
  * `sim` is zeroed before the first schedule and used again for each. */
-int sim_run(struct sim *sim, uint64_t seed, bool safe, bool brief);
+int sim_run(struct sim *sim, uint64_t seed, enum kind kind, bool brief);
 
 /* Enough of everything, for it to count? */
 bool sim_counts(const struct sim *sim);
@@ -69,13 +78,16 @@ bool sim_counts(const struct sim *sim);
 /* Gives back the memory that is kept between schedules. */
 void sim_free(struct sim *sim);
 
+/* The latest primary. */
+struct server *sim_primary(struct sim *sim);
+
 /* The server that a connection leads to; what arrives late for a still older master comes to the former one. / It
  * executes a command. */
 struct server *sim_server_of(struct sim *sim, const struct conn *conn);
 struct server_answer sim_ask(struct sim *sim, struct server *server, const struct server_command *command);
 
 /* The same, or an error comes instead. */
-struct server_answer sim_execute(struct sim *sim, const struct conn *conn, const struct message *message);
+struct server_answer sim_execute(struct sim *sim, struct conn *conn, const struct message *message);
 
 /* The server's keys were changed without a command: time will end them all the same. */
 void sim_arm_expiry(struct sim *sim);

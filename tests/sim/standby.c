@@ -21,12 +21,13 @@ static void hang_up(struct sim *sim, struct process *process)
 {
     net_close(sim, process->standby.conn);
     process->standby.conn = NULL;
+    process->standby.reply_count = 0;
 }
 
 static void renew(struct sim *sim, struct process *process, const struct arl_command *command)
 {
     struct message message = {.local_at = command->sent_at};
-    message.command = (struct server_command){.verb = ARL_RENEW,
+    message.command = (struct server_command){.verb = (uint8_t)command->verb,
                                               .key = (uint8_t)(command->key[1] - '0'),
                                               .whole = true,
                                               .serves = command->token[6] >> 4 == 8,
@@ -39,17 +40,30 @@ static void renew(struct sim *sim, struct process *process, const struct arl_com
     sim->kept++;
 }
 
+static void renew_overdue(struct sim *sim, struct process *process, arl_ns now)
+{
+    struct arl_command command;
+    int count = 0;
+    for (; process->core->overdue(process->engine, now, &command) <= now; count++)
+        renew(sim, process, &command);
+    if (count == 0 || !plan_protects(&sim->plan))
+        return;
+    struct message barrier = {.command = {.verb = ARL_WAIT, .whole = true, .ttl = sim->plan.grace / 10, .replicas = (int)command.replicas}};
+    if (command.replicas > 0)
+        net_write(sim, process->standby.conn, &barrier);
+    barrier.command.verb = ARL_TERM;
+    net_write(sim, process->standby.conn, &barrier);
+}
+
 static void ring_check(struct sim *sim, struct alarm *alarm)
 {
     struct process *process = ALARM_OF(alarm, struct process, standby.check);
     struct standby *standby = &process->standby;
-    struct arl_command command;
     arl_ns now = process_now(process);
     if (process->engine == NULL || process_defers(sim, process, alarm, true))
         return;
     if (standby->conn != NULL) {
-        while (process->core->overdue(process->engine, now, &command) <= now)
-            renew(sim, process, &command);
+        renew_overdue(sim, process, now);
     } else if (process->core->overdue(process->engine, now, NULL) <= now) {
         arl_ns takes = dice_between(&sim->dice, 0, sim->plan.dial);
         standby->hindered |= takes > sim->plan.ttl / 20 || process->no_dial_until > sim->now;
@@ -74,20 +88,40 @@ static void ring_connect(struct sim *sim, struct alarm *alarm)
 }
 
 static void report(struct sim *sim, struct process *process, const struct message *message,
-                   enum arl_outcome outcome)
+                   const struct arl_barrier_replies *barrier)
 {
     const struct token *token = ledger_token(&sim->ledger, message->command.token);
     uint8_t id[ARL_TOKEN_SIZE];
     memcpy(id, token->id, ARL_TOKEN_SIZE);
     id[6] = (uint8_t)((id[6] & 0x0F) | (message->command.serves ? 0x80 : 0x40));
     id[8] = 0x80 | (id[8] & 0x3F);
-    const struct arl_command command = {.verb = ARL_RENEW,
+    const struct arl_command command = {.verb = (enum arl_verb)message->command.verb,
                                         .key = sim->key_names[message->command.key],
                                         .key_length = sim->plan.key_length,
                                         .token = id,
                                         .ttl = message->command.ttl,
                                         .sent_at = message->local_at};
-    process->core->renewed(process->engine, &command, outcome, message->answer.value, process_now(process));
+    process->core->renewed(process->engine, &command, message->answer.outcome, message->answer.value, barrier, process_now(process));
+    judge_renewed(sim, process, message);
+    judge_still_watched(sim, process, message->command.token);
+}
+
+/* With protection, a batch is reported when its TERM is answered. False until then. */
+static bool collect(struct sim *sim, struct process *process, const struct message *message)
+{
+    struct standby *standby = &process->standby;
+    bool answered = message->answer.outcome == ARL_ANSWERED;
+    if (message->command.verb == ARL_WAIT)
+        standby->acknowledged = answered ? message->answer.value : 0;
+    else if (message->command.verb != ARL_TERM)
+        standby->replies[standby->reply_count++] = *message;
+    if (message->command.verb != ARL_TERM)
+        return false;
+    const struct arl_barrier_replies barrier = {standby->acknowledged, message->answer.value};
+    for (int i = 0; i < standby->reply_count; i++)
+        report(sim, process, &standby->replies[i], answered ? &barrier : NULL);
+    standby->reply_count = 0;
+    return true;
 }
 
 void standby_reply(struct sim *sim, struct process *process, const struct message *message)
@@ -96,9 +130,10 @@ void standby_reply(struct sim *sim, struct process *process, const struct messag
          judge_outcome_name(message->answer.outcome), (long long)message->answer.value, message->command.key,
          message->command.token);
     process->standby.hindered |= message->answer.outcome != ARL_ANSWERED;
-    report(sim, process, message, message->answer.outcome);
-    judge_renewed(sim, process, message);
-    judge_still_watched(sim, process, message->command.token);
+    if (!plan_protects(&sim->plan))
+        report(sim, process, message, NULL);
+    else if (!collect(sim, process, message))
+        return;
     judge_settled(sim, process);
     if (process_still_until(process) <= sim->now && arl_link_alone(&process->standby.conn->commands))
         hang_up(sim, process);

@@ -3,10 +3,8 @@
 #ifndef SIM_STANDBY_H
 #define SIM_STANDBY_H
 
-#include "agenda.h"
+#include "net.h"
 
-struct conn;
-struct message;
 struct process;
 
 struct standby {
@@ -14,6 +12,9 @@ struct standby {
     struct alarm connect; /* its connection is made, or cannot be */
     arl_ns due_at;        /* ns, local: something is overdue then */
     struct conn *conn;
+    struct message replies[KEYS_MAX]; /* with protection: those that wait for their barrier */
+    int reply_count;
+    int64_t acknowledged; /* the reply to WAIT */
     bool hindered;  /* in this stall something kept it from its work */
     arl_ns blocked; /* ns, true: when this stall began */
 };

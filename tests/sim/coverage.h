@@ -1,0 +1,42 @@
+/* coverage.h - counts the dangerous situations of failover schedules: finding nothing means little unless they
+ * occur. */
+#ifndef SIM_COVERAGE_H
+#define SIM_COVERAGE_H
+
+#include "replication.h"
+
+enum seen {
+    SEEN_PROMOTION,
+    SEEN_EMPTY_RESTART,
+    SEEN_STALE_RESTART,
+    SEEN_FLUSH,
+    SEEN_KEY_MISSING,
+    SEEN_KEY_SHORTER,
+    SEEN_SECOND_GRANT,
+    SEEN_SECOND_PUSH,
+    SEEN_OLD_YES,
+    SEEN_OLD_YES_TO_STANDBY,
+    SEEN_OLD_QUORUM,
+    SEEN_REDIRECTED_YES,
+    SEEN_SHORT_WAIT,
+    SEEN_NO_TERM,
+    SEEN_GRACE,
+    SEEN_TERM_NO_SCRIPT,
+    SEEN_SURVIVOR,
+    SEEN_LATER_HOLD,
+    SEEN_KINDS
+};
+
+const char *coverage_name(enum seen seen);
+
+/* The primary has changed, or lost data, for this cause. */
+void coverage_new_primary(struct sim *sim, enum seen cause);
+
+/* The host has executed a command. */
+void coverage_executed(struct sim *sim, const struct host *host, const struct conn *conn,
+                       const struct message *message, const struct server_answer *answer);
+
+/* The hook of struct server_hooks. */
+void coverage_key_given(void *ctx, int key, uint32_t token, bool by_queue);
+
+#endif

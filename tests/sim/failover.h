@@ -1,0 +1,18 @@
+/* failover.h - the faults of replicated servers: partitions, promotions, crashes and lost data.
+ *
+ * Unless the schedule is a control, they stay within the conditions of docs/failover.rst: a replica is only
+ * ever pointed at the latest primary, and without a majority the old primary dies before the promotion. */
+#ifndef SIM_FAILOVER_H
+#define SIM_FAILOVER_H
+
+#include "fault.h"
+
+void failover_start(struct sim *sim);
+
+/* Injects a fault from FAULT_PROMOTE on. False if there was nothing to disturb. */
+bool failover_happen(struct sim *sim, struct process *process, enum fault_kind kind);
+
+/* Ends all partitions, starts all servers and points them at the latest primary. */
+void failover_stop(struct sim *sim);
+
+#endif

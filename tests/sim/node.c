@@ -1,0 +1,110 @@
+#include "node.h"
+
+#include <string.h>
+
+/* ---- roles ---- */
+
+void node_start(struct node *node, const struct server_hooks *hooks, uint32_t id)
+{
+    server_start(&node->server, hooks);
+    node->offset = 0;
+    node->term = (struct term){0};
+    node_promote(node, id);
+}
+
+void node_promote(struct node *node, uint32_t id)
+{
+    memset(node->listed, 0, sizeof(node->listed));
+    node->is_primary = true;
+    node->id = id;
+}
+
+void node_demote(struct node *node)
+{
+    memset(node->listed, 0, sizeof(node->listed));
+    node->is_primary = false;
+}
+
+/* ---- data ---- */
+
+/* Skips the unused entries of the queues, which are nearly all of the bytes. */
+static void copy_keys(struct server_key *to, const struct server_key *from)
+{
+    for (int i = 0; i < KEYS_MAX; i++)
+        memcpy(&to[i], &from[i],
+               offsetof(struct server_key, entries) + (size_t)from[i].count * sizeof(struct server_entry));
+}
+
+void node_save(const struct node *node, struct dataset *data)
+{
+    data->offset = node->offset;
+    data->term = node->term;
+    copy_keys(data->keys, node->server.keys);
+}
+
+void node_load(struct node *node, const struct dataset *data)
+{
+    node->offset = data->offset;
+    node->term = data->term;
+    copy_keys(node->server.keys, data->keys);
+}
+
+void node_flush(struct node *node)
+{
+    for (int i = 0; i < KEYS_MAX; i++) {
+        server_overwrite(&node->server, i, 0, 0);
+        server_break_queue(&node->server, i, TYPE_NONE);
+    }
+    node->term = (struct term){0};
+    node->offset++;
+}
+
+/* ---- commands ---- */
+
+int node_acks(const struct node *node, int64_t offset)
+{
+    int count = 0;
+    for (int i = 0; i < LISTED_MAX; i++)
+        count += node->listed[i].connected && node->listed[i].acked >= offset;
+    return count;
+}
+
+/* The TERM script. */
+static int64_t term_age(struct node *node, int replicas, int64_t *written)
+{
+    arl_ns now = node->server.now;
+    if (!node->is_primary)
+        return -1;
+    if (node->term.id == node->id)
+        return arl_ns_max(now - node->term.since, 0) / ARL_MS;
+    if (node_acks(node, -1) < replicas)
+        return -1;
+    node->term = (struct term){node->id, (now + ARL_MS - 1) / ARL_MS * ARL_MS};
+    *written = ++node->offset;
+    return 0;
+}
+
+/* A script that first compares the token ends without a write if K has another. */
+static bool only_reads(const struct node *node, const struct server_command *command)
+{
+    return (command->verb == ARL_RENEW || command->verb == ARL_CHECK || command->verb == ARL_RELEASE) &&
+           node->server.keys[command->key].token != command->token;
+}
+
+struct server_answer node_execute(struct node *node, const struct server_command *command, int64_t *written)
+{
+    if (!server_knows_script(&node->server, command))
+        return (struct server_answer){.outcome = ARL_NO_SCRIPT};
+    if (command->verb == ARL_TERM)
+        return (struct server_answer){ARL_ANSWERED, term_age(node, command->replicas, written)};
+    if (only_reads(node, command))
+        return server_execute(&node->server, command);
+    if (!node->is_primary)
+        return (struct server_answer){.outcome = ARL_STALE};
+    if (command->verb == ARL_WAIT)
+        return (struct server_answer){ARL_ANSWERED, node_acks(node, *written)};
+    struct server_answer answer = server_execute(&node->server, command);
+    if (command->verb != ARL_TRY || answer.value == 1)
+        *written = ++node->offset;
+    return answer;
+}
