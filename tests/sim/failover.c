@@ -184,9 +184,19 @@ static bool inject(struct sim *sim, struct process *process, enum fault_kind kin
     }
 }
 
+/* Leaves a lease to the standby thread, which chance alone would seldom do during a failover. */
+static void block_holder(struct sim *sim)
+{
+    const struct task *holder = judge_believer(sim, sim->records[0].holder);
+    if (holder != NULL)
+        process_stall(sim, holder->process, dice_between(&sim->dice, 0, 3 * sim->plan.grace));
+}
+
 bool failover_happen(struct sim *sim, struct process *process, enum fault_kind kind)
 {
     bool happened = inject(sim, process, kind);
+    if (dice_chance(&sim->dice, 10))
+        block_holder(sim);
     replication_pump(sim);
     return happened;
 }

@@ -41,7 +41,9 @@ static void judge_healthy_loss(struct sim *sim, const struct task *task)
 {
     const struct server_key *key = &sim_primary(sim)->keys[task->key];
     arl_ns margin = 100 * ARL_MS + sim->plan.grace / 20;
-    if (task->want.renewed || (key->token == task->token && key->expires_at > sim->now + margin))
+    /* An extension at the last moment may be confirmed too late. */
+    bool early = key->token == task->token && key->expires_at > sim->now + margin && !task->extending;
+    if (task->want.renewed || early)
         sim_blame(sim, JUDGE_LIVENESS, "token %u is lost, but no server has failed", task->token);
 }
 
