@@ -40,13 +40,6 @@ void coverage_new_primary(struct sim *sim, enum seen cause)
     }
 }
 
-static bool is_yes(int verb, int64_t value)
-{
-    if (verb == ARL_JOIN || verb == ARL_STAY)
-        return value == 0;
-    return (verb == ARL_TRY || verb == ARL_RENEW || verb == ARL_CHECK) && value > 0;
-}
-
 void coverage_executed(struct sim *sim, const struct host *host, const struct conn *conn,
                        const struct message *message, const struct server_answer *answer)
 {
@@ -59,7 +52,7 @@ void coverage_executed(struct sim *sim, const struct host *host, const struct co
         sim->seen[SEEN_OLD_QUORUM] |= answer->value >= sim->plan.replicas && replaced;
     } else if (verb == ARL_TERM) {
         sim->seen[answer->value < 0 ? SEEN_NO_TERM : SEEN_GRACE] |= answer->value < sim->plan.grace / ARL_MS;
-    } else if (is_yes(verb, answer->value)) {
+    } else if (net_is_positive(verb, answer->value)) {
         sim->seen[conn->owner == OWNER_STANDBY ? SEEN_OLD_YES_TO_STANDBY : SEEN_OLD_YES] |= replaced;
         sim->seen[SEEN_REDIRECTED_YES] |= message->redirected;
     }

@@ -12,7 +12,7 @@ struct options {
     double seconds;
     int jobs;
     unsigned judges; /* who judges: bits of enum judge */
-    unsigned kinds; /* bits of enum kind */
+    unsigned kinds;  /* bits of enum kind */
     bool go_on;
     bool trace;
 };
@@ -21,7 +21,7 @@ struct totals {
     atomic_ullong next; /* the first seed that nobody has taken */
     atomic_long schedules, counted, acquisitions, faults, stalls, kept, queued;
     atomic_long failovers[CONTROLS], overlaps[CONTROLS]; /* schedules */
-    atomic_long seen[SEEN_KINDS]; /* schedules inside the guarantee */
+    atomic_long seen[SEEN_KINDS];                        /* schedules inside the guarantee */
     atomic_long found[JUDGES];
     atomic_bool stop;
 };

@@ -114,8 +114,12 @@ static void skew_expiries(struct sim *sim, struct host *host)
 static void announce_primary(struct sim *sim)
 {
     sim->masters = sim->replication.primary->index;
-    for (int i = 0; i < sim->plan.nodes; i++)
-        agenda_set(&sim->agenda, &sim->replication.hosts[i].repoint, sim->now + reaction_time(sim));
+    for (int i = 0; i < sim->plan.nodes; i++) {
+        struct host *host = &sim->replication.hosts[i];
+        /* In a control, the old primary serves until the faults stop. */
+        if (host->follows != NULL || sim->plan.control <= CONTROL_UNPROTECTED)
+            agenda_set(&sim->agenda, &host->repoint, sim->now + reaction_time(sim));
+    }
     for (int i = 0; i < sim->plan.processes; i++)
         process_told(sim, &sim->processes[i], reaction_time(sim));
 }
@@ -128,6 +132,8 @@ static bool promote(struct sim *sim)
     if (nodes == 1)
         return crash(sim, old);
     struct host *host = &replication->hosts[(old->index + 1 + dice_below(&sim->dice, nodes - 1)) % nodes];
+    if (sim->plan.control == CONTROL_POINTED_BACK)
+        host = &replication->hosts[old->index == 0];
     if (!host->up)
         boot(sim, host);
     NOTE(sim, "s%d: is promoted in place of s%d", host->index, old->index);

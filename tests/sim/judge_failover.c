@@ -2,13 +2,65 @@
  * leave. No single server is authoritative here, so the engines are compared with each other. */
 #include "sim.h"
 
+/* ---- the steps of the safety argument ----
+ *
+ * An overlap needs a rival at the right moment. These checks do not, so they find errors of a millisecond. */
+
+/* When (ns) the grace period of the host's term ends; ARL_NEVER without a term. */
+static arl_ns grace_ends_at(const struct sim *sim, const struct host *host)
+{
+    const struct node *node = &host->node;
+    bool in_term = host->up && node->is_primary && node->term.id == node->id;
+    return in_term ? node->term.since + sim->plan.grace : ARL_NEVER;
+}
+
+/* The earliest time (ns) at which a rival could begin a hold on this host, as things are now. */
+static arl_ns open_to_rival_at(const struct sim *sim, const struct host *host, int key, uint32_t token)
+{
+    const struct server_key *stored = &host->node.server.keys[key];
+    int followers = 0;
+    for (int i = 0; i < sim->plan.nodes; i++)
+        followers += sim->replication.hosts[i].follows == host;
+    if (followers < sim->plan.replicas)
+        return ARL_NEVER;
+    return arl_ns_max(grace_ends_at(sim, host), stored->token == token ? stored->expires_at : 0);
+}
+
+static void judge_lease(struct sim *sim, const struct task *task, uint32_t token)
+{
+    arl_ns until = judge_belief_until(task);
+    if (sim->plan.control != CONTROL_NONE)
+        return;
+    if (!ledger_token(&sim->ledger, token)->after_grace)
+        sim_blame(sim, JUDGE_BELIEF, "the hold of token %u began in a grace period", token);
+    /* A new term could begin at any moment. */
+    if (until > clock_shows(&task->process->clock, sim->now + sim->plan.grace))
+        sim_blame(sim, JUDGE_BELIEF, "the lease of token %u is longer than the grace period", token);
+    for (int i = 0; i < sim->plan.nodes; i++) {
+        arl_ns at = open_to_rival_at(sim, &sim->replication.hosts[i], task->key, token);
+        if (at != ARL_NEVER && until > clock_shows(&task->process->clock, at))
+            sim_blame(sim, JUDGE_BELIEF, "s%d could grant k%d before the lease of token %u ends", i,
+                      task->key, token);
+    }
+}
+
+void judge_host(struct sim *sim, const struct host *host, const struct server_command *command,
+                const struct server_answer *answer)
+{
+    if (answer->outcome == ARL_ANSWERED && net_is_positive(command->verb, answer->value))
+        ledger_token(&sim->ledger, command->token)->after_grace |= sim->now >= grace_ends_at(sim, host);
+}
+
+/* ---- two holders ---- */
+
 /* An overlap is a finding inside the guarantee. In a control it is the expected result. */
 static void report_overlap(struct sim *sim, const struct task *task, uint32_t token, uint32_t other)
 {
     NOTE(sim, "tokens %u and %u overlap", token, other);
     sim->overlapped = sim->stopped = true;
     if (sim->plan.control == CONTROL_NONE)
-        sim_blame(sim, JUDGE_EXCLUSION, "p%d and p%d both hold k%d (tokens %u and %u; %d servers, replicas=%d)",
+        sim_blame(sim, JUDGE_EXCLUSION,
+                  "p%d and p%d both hold k%d (tokens %u and %u; %d servers, replicas=%d)",
                   task->process->index, ledger_token(&sim->ledger, other)->process, task->key, token, other,
                   sim->plan.nodes, sim->plan.replicas);
 }
@@ -27,33 +79,32 @@ void judge_exclusion(struct sim *sim, const struct task *task, uint32_t number)
     }
     sim->seen[SEEN_SURVIVOR] |=
         token->held_since < sim->primary_since && sim->now > sim->primary_since + sim->plan.grace;
-    if (plan_protects(&sim->plan) && judge_belief_until(task) - process_now(task->process) > sim->plan.grace)
-        sim_blame(sim, JUDGE_BELIEF, "the lease of token %u is longer than the grace period", number);
+    judge_lease(sim, task, number);
 }
 
-/* May the lease have ended because its loop was blocked for longer than the standby thread covers? */
-static bool has_outlasted_standby(const struct task *task)
-{
-    return task->want.stall_limit != ARL_NEVER && task->process->stalled_until > task->asked_at;
-}
+/* ---- healthy servers ---- */
 
-static void judge_healthy_loss(struct sim *sim, const struct task *task)
+arl_ns judge_owed_until(struct sim *sim, const struct task *task)
 {
     const struct server_key *key = &sim_primary(sim)->keys[task->key];
-    arl_ns margin = 100 * ARL_MS + sim->plan.grace / 20;
-    /* An extension at the last moment may be confirmed too late. */
-    bool early = key->token == task->token && key->expires_at > sim->now + margin && !task->extending;
-    if (task->want.renewed || early)
-        sim_blame(sim, JUDGE_LIVENESS, "token %u is lost, but no server has failed", task->token);
+    if (task->want.renewed)
+        return ARL_NEVER;
+    /* The engine knows K's expiry only if its latest command was a check that changed nothing. */
+    if (!sim->plan.healthy || task->extending || key->token != task->token ||
+        ledger_token(&sim->ledger, task->token)->renewed_for != ARL_MS)
+        return 0;
+    return clock_shows(&task->process->clock, key->expires_at - 100 * ARL_MS - sim->plan.grace / 10);
 }
 
 void judge_failover_event(struct sim *sim, const struct task *task, const struct arl_event *event)
 {
     if (!sim->plan.healthy)
         return;
-    if (event->cause == ARL_LOST && !has_outlasted_standby(task))
-        judge_healthy_loss(sim, task);
+    /* judge_kept covers blocked loops. */
+    if (event->cause == ARL_LOST && task->process->stalled_until == 0 &&
+        process_now(task->process) < judge_owed_until(sim, task))
+        sim_blame(sim, JUDGE_LIVENESS, "token %u is lost, but no server has failed", task->token);
     if (event->cause == ARL_SERVER_ERROR && !sim->plan.first_use)
-        sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: gets an error, but no server has failed", task->process->index,
-                  task->index);
+        sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: gets an error, but no server has failed",
+                  task->process->index, task->index);
 }

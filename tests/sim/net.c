@@ -11,6 +11,13 @@ static void ring_command(struct sim *sim, struct alarm *alarm);
 static void let_go(struct sim *sim, struct conn *conn);
 static void ring_answer(struct sim *sim, struct alarm *alarm);
 
+bool net_is_positive(int verb, int64_t value)
+{
+    if (verb == ARL_JOIN || verb == ARL_STAY)
+        return value == 0;
+    return (verb == ARL_TRY || verb == ARL_RENEW || verb == ARL_CHECK) && value > 0;
+}
+
 /* ---- messages ---- */
 
 static struct message *take_message(struct sim *sim)
@@ -96,15 +103,17 @@ static struct message *arrived(struct conn *conn, struct alarm *alarm, enum lane
     return message;
 }
 
-/* A command has reached a server that crashed. Once that runs again, it resets the connection. */
+/* A command has reached a server that crashed. Once that runs again, it resets the connection. So does
+ * the owner when a redirected command fails, for which the engine has no timeout. */
 static void lose_command(struct sim *sim, struct conn *conn, struct message *message)
 {
+    bool redirected = message->redirected;
     give_message(sim, message);
     if (!conn->open)
         let_go(sim, conn);
     else if (conn->owner == OWNER_STANDBY)
         (void)standby_cut(sim, conn->process);
-    else if (sim->replication.hosts[conn->master].up)
+    else if (sim->replication.hosts[conn->master].up || redirected)
         process_cut(sim, conn->process);
 }
 

@@ -38,8 +38,8 @@ struct conn {
     struct poller *poller;
     uint64_t listener; /* its channel; 0: none */
     int master;        /* of how many masters it leads to this one; in a failover schedule, the host */
-    int crashes; /* of that host, when the connection was made */
-    int64_t written; /* the replication offset of its last write */
+    int crashes;       /* of that host, when the connection was made */
+    int64_t written;   /* the replication offset of its last write */
     arl_ns wait_until; /* ns: the timeout of the WAIT that blocks it; 0: none does */
     bool open;         /* for its owner */
     bool silent;       /* nothing arrives any more, and nobody says so */
@@ -63,6 +63,9 @@ static inline bool net_is_barrier(const struct message *message)
 {
     return message->command.verb == ARL_WAIT || message->command.verb == ARL_TERM;
 }
+
+/* Does this answer say that K has the sender's token? */
+bool net_is_positive(int verb, int64_t value);
 
 void net_start(struct sim *sim);
 void net_free(struct net *net);

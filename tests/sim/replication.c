@@ -42,10 +42,13 @@ void replication_pump(struct sim *sim)
 static void connect_to_primary(struct sim *sim, struct host *host)
 {
     struct listed_replica *listed = host->follows->node.listed;
+    if (sim->plan.control == CONTROL_LISTED_TWICE) /* its first connection broke at once */
+        listed[host->index] = (struct listed_replica){.connected = true, .acked = -1};
     /* Where one replica is enough, counting it twice does no harm. */
     bool twice = listed[host->index].connected &&
                  (sim->plan.replicas < 2 || sim->plan.control == CONTROL_LISTED_TWICE);
-    NOTE(sim, "s%d: connects to s%d%s", host->index, host->follows->index, twice ? ", which lists it twice" : "");
+    NOTE(sim, "s%d: connects to s%d%s", host->index, host->follows->index,
+         twice ? ", which lists it twice" : "");
     host->slot = host->index + (twice ? NODES_MAX : 0);
     listed[host->slot] = (struct listed_replica){.connected = true, .acked = -1};
     host->stream = STREAM_IDLE;
@@ -123,6 +126,7 @@ struct server_answer replication_execute(struct sim *sim, struct conn *conn, con
     server_go_to(&host->node.server, sim->now);
     struct server_answer answer =
         node_execute(&host->node, &message->command, message->redirected ? &elsewhere : &conn->written);
+    judge_host(sim, host, &message->command, &answer);
     coverage_executed(sim, host, conn, message, &answer);
     replication_pump(sim);
     return answer;

@@ -18,13 +18,13 @@ struct host {
     int index;
     struct node node;
     bool up;
-    int crashes;           /* a connection made before the latest one is dead */
-    arl_ns cut_off_until;  /* ns: until then it reaches only hosts that are cut off too */
-    struct dataset disk;   /* its latest snapshot */
-    struct alarm boot;     /* it starts again */
-    struct alarm repoint;  /* it is told to follow the current primary */
-    struct host *follows;  /* NULL: it is a primary */
-    arl_ns lag;            /* ns: the longest time that a batch takes to arrive here */
+    int crashes;          /* a connection made before the latest one is dead */
+    arl_ns cut_off_until; /* ns: until then it reaches only hosts that are cut off too */
+    struct dataset disk;  /* its latest snapshot */
+    struct alarm boot;    /* it starts again */
+    struct alarm repoint; /* it is told to follow the current primary */
+    struct host *follows; /* NULL: it is a primary */
+    arl_ns lag;           /* ns: the longest time that a batch takes to arrive here */
     enum stream_state stream;
     int slot;              /* its place in the primary's list, while connected */
     struct dataset batch;  /* of STREAM_DATA and STREAM_ACK */

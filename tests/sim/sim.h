@@ -30,9 +30,9 @@ struct sim {
     struct dice dice;
     struct plan plan;
     struct server server;
-    struct server former;     /* the master before it, which some processes take for the master still */
-    bool former_refuses;      /* it has no replica, and min-replicas-to-write is set */
-    int masters;              /* how many there were before this one; in a failover schedule, the primary's index */
+    struct server former; /* the master before it, which some processes take for the master still */
+    bool former_refuses;  /* it has no replica, and min-replicas-to-write is set */
+    int masters; /* how many there were before this one; in a failover schedule, the primary's index */
     struct alarm expiry;      /* the next key of the server's ends */
     arl_ns silent_until;      /* ns: until then the server executes nothing; its clock goes on */
     arl_ns refuses_until;     /* ns: until then it answers everything with .. */
@@ -42,7 +42,7 @@ struct sim {
     int admitted;             /* .. of which so many came .. */
     arl_ns admitted_in;       /* .. in this second */
     char key_names[KEYS_MAX][KEY_LENGTH_MAX + 1]; /* "k0", "k1", .., padded to the plan's length */
-    struct replication replication; /* replaces `server` and `former` in a failover schedule */
+    struct replication replication;               /* replaces `server` and `former` in a failover schedule */
     arl_ns primary_since; /* ns: when its primary last changed or lost data; 0: never */
     bool seen[SEEN_KINDS];
     bool overlapped; /* two holders had one key */

@@ -48,7 +48,9 @@ static void renew_overdue(struct sim *sim, struct process *process, arl_ns now)
         renew(sim, process, &command);
     if (count == 0 || !plan_protects(&sim->plan))
         return;
-    struct message barrier = {.command = {.verb = ARL_WAIT, .whole = true, .ttl = sim->plan.grace / 10, .replicas = (int)command.replicas}};
+    struct message barrier = {
+        .command = {
+            .verb = ARL_WAIT, .whole = true, .ttl = sim->plan.grace / 10, .replicas = (int)command.replicas}};
     if (command.replicas > 0)
         net_write(sim, process->standby.conn, &barrier);
     barrier.command.verb = ARL_TERM;
@@ -101,7 +103,8 @@ static void report(struct sim *sim, struct process *process, const struct messag
                                         .token = id,
                                         .ttl = message->command.ttl,
                                         .sent_at = message->local_at};
-    process->core->renewed(process->engine, &command, message->answer.outcome, message->answer.value, barrier, process_now(process));
+    process->core->renewed(process->engine, &command, message->answer.outcome, message->answer.value, barrier,
+                           process_now(process));
     judge_renewed(sim, process, message);
     judge_still_watched(sim, process, message->command.token);
 }

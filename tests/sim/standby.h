@@ -15,8 +15,8 @@ struct standby {
     struct message replies[KEYS_MAX]; /* with protection: those that wait for their barrier */
     int reply_count;
     int64_t acknowledged; /* the reply to WAIT */
-    bool hindered;  /* in this stall something kept it from its work */
-    arl_ns blocked; /* ns, true: when this stall began */
+    bool hindered;        /* in this stall something kept it from its work */
+    arl_ns blocked;       /* ns, true: when this stall began */
 };
 
 void standby_start(struct process *process);

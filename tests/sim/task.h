@@ -34,6 +34,7 @@ struct task {
     arl_ns asked_at;     /* ns, true: when it began to wait for the lock, or for its release */
     uint32_t token;      /* number in the ledger of the lease that it was granted */
     uint32_t kept;       /* likewise: the standby has to keep it through this stall (judge_kept) */
+    arl_ns kept_until;   /* ns, local: .. but no longer than this */
     struct arl_want want;
 };
 

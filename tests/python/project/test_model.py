@@ -1,4 +1,4 @@
-"""The simulator's model of the server answers ten thousand random steps as each real server does."""
+"""The simulator's model of the server replies as each real server does."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from support.servers import Server
+from support.servers import Server, running_server
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -26,4 +26,13 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_ten_thousand_steps_are_answered_alike(server: Server, model: Path) -> None:
     command = [str(model), server.host, str(server.port), "10000"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_wait_and_term_are_answered_alike_through_a_failover(server_kind: str, model: Path) -> None:
+    options = ("--repl-diskless-sync", "no", "--hz", "100")  # prompt synchronization and WAIT timeouts
+    with running_server(server_kind, *options) as first, running_server(server_kind, *options) as second:
+        numbers = (first.port, first.process.pid, second.port, second.process.pid)
+        command = [str(model), "--failover", first.host, *map(str, numbers)]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stdout + done.stderr

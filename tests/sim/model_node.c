@@ -1,0 +1,212 @@
+#include "model_node.h"
+
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#include "node.h"
+
+#define TERM_KEY "arl-term"
+#define LONG_TTL (3600 * ARL_SECOND) /* nothing expires or times out */
+
+/* A real server with one connection, and the model of both. */
+struct pair {
+    struct real_server real;
+    redisContext *connection;
+    struct resp_buffer *buffer;
+    struct node node;
+    int64_t written;
+    struct pair *replica; /* one that acknowledges writes, or NULL */
+};
+
+static void expect(bool alike, const char *what)
+{
+    if (alike)
+        return;
+    printf("the model and the server differ in %s\n", what);
+    exit(1);
+}
+
+static redisReply *ask(struct pair *pair, const char *command)
+{
+    redisAppendCommand(pair->connection, command);
+    return model_reply(pair->connection);
+}
+
+static arl_ns server_time(struct pair *pair)
+{
+    redisReply *reply = ask(pair, "TIME");
+    arl_ns now = atoll(reply->element[0]->str) * ARL_SECOND + atoll(reply->element[1]->str) * 1000;
+    freeReplyObject(reply);
+    return now;
+}
+
+static void let_time_pass(void)
+{
+    nanosleep(&(struct timespec){.tv_nsec = 10 * ARL_MS}, NULL);
+}
+
+/* ---- commands ---- */
+
+/* Executes a command on both, and returns the server's value and the model's. Their outcomes must be equal. */
+static int64_t execute(struct pair *pair, enum arl_verb verb, int replicas, arl_ns ttl, int64_t *modelled)
+{
+    static const uint8_t token[ARL_TOKEN_SIZE] = {1};
+    const struct arl_command command = {.verb = verb,
+                                        .whole = true,
+                                        .key = "k",
+                                        .key_length = 1,
+                                        .token = token,
+                                        .ttl = ttl,
+                                        .replicas = (uint32_t)replicas};
+    const struct server_command same = {
+        .verb = (uint8_t)verb, .whole = true, .token = 1, .ttl = ttl, .replicas = replicas};
+    server_go_to(&pair->node.server, server_time(pair));
+    pair->buffer->length = 0;
+    expect(resp_format(pair->buffer, &command) == 0, "the commands that they accept");
+    redisAppendFormattedCommand(pair->connection, pair->buffer->data, pair->buffer->length);
+    redisReply *reply = model_reply(pair->connection);
+    struct server_answer real = model_answer(verb, reply),
+                         ours = node_execute(&pair->node, &same, &pair->written);
+    freeReplyObject(reply);
+    printf("port %d, verb %d, replicas=%d: server %d, %lld; model %d, %lld\n", pair->real.port, (int)verb,
+           replicas, (int)real.outcome, (long long)real.value, (int)ours.outcome, (long long)ours.value);
+    expect(real.outcome == ours.outcome, "an outcome");
+    *modelled = ours.value;
+    return real.outcome == ARL_ANSWERED ? real.value : 0;
+}
+
+static void compare_lock(struct pair *pair, enum arl_verb verb)
+{
+    int64_t ours, real = execute(pair, verb, 1, verb == ARL_TRY ? LONG_TTL : ARL_MS, &ours);
+    expect(arl_ns_min(real, 1) == arl_ns_min(ours, 1), "the reply to a lock command");
+}
+
+static void compare_wait(struct pair *pair)
+{
+    static struct dataset data;
+    if (pair->replica != NULL) {
+        node_save(&pair->node, &data);
+        node_load(&pair->replica->node, &data);
+        pair->node.listed[0].acked = data.offset;
+    }
+    int64_t ours, real = execute(pair, ARL_WAIT, 1, pair->replica != NULL ? LONG_TTL : ARL_MS, &ours);
+    expect(real == ours, "the reply to WAIT");
+}
+
+/* The model runs at the server's time before the command, so the replies may differ by its duration. */
+static void compare_term(struct pair *pair, int replicas)
+{
+    struct term *term = &pair->node.term;
+    let_time_pass();
+    int64_t ours, real = execute(pair, ARL_TERM, replicas, ARL_MS, &ours);
+    int64_t slack = ours > 0 ? (server_time(pair) - pair->node.server.now) / ARL_MS + 2 : 0;
+    expect(llabs(real - ours) <= slack, "the reply to TERM");
+    redisReply *stored = ask(pair, "GET " TERM_KEY);
+    expect((stored->str != NULL) == (term->id != 0), "whether the term key exists");
+    if (ours == 0)
+        term->since = atoll(strchr(stored->str, ' ')) * ARL_MS;
+    freeReplyObject(stored);
+}
+
+static void compare_all(struct pair *pair)
+{
+    compare_lock(pair, ARL_RENEW);
+    compare_lock(pair, ARL_TRY);
+    for (int replicas = 2; replicas >= 0; replicas--)
+        compare_term(pair, replicas);
+    compare_term(pair, 2); /* a term that has begun needs no replicas */
+    compare_wait(pair);
+}
+
+/* ---- the topology ---- */
+
+static void reconnect(struct pair *pair)
+{
+    redisFree(pair->connection);
+    pair->connection = model_connect(pair->real.host, pair->real.port);
+    pair->written = 0;
+}
+
+static void await_info(struct pair *pair, const char *text)
+{
+    for (bool found = false; !found; let_time_pass()) {
+        redisReply *info = ask(pair, "INFO replication");
+        found = strstr(info->str, text) != NULL;
+        freeReplyObject(info);
+    }
+}
+
+static void follow(struct pair *replica, struct pair *primary)
+{
+    freeReplyObject(
+        redisCommand(replica->connection, "REPLICAOF %s %d", primary->real.host, primary->real.port));
+    await_info(replica, "master_link_status:up");
+    await_info(primary, "state=online");
+    node_demote(&replica->node);
+    primary->node.listed[0].connected = true;
+    primary->replica = replica;
+}
+
+static void promote(struct pair *replica, struct pair *primary, uint32_t id)
+{
+    freeReplyObject(ask(replica, "REPLICAOF NO ONE"));
+    await_info(primary, "connected_slaves:0");
+    node_promote(&replica->node, id);
+    primary->node.listed[0].connected = false;
+    primary->replica = NULL;
+}
+
+/* An unresponsive replica stays listed, and satisfies the WAIT of a connection that has written nothing. */
+static void compare_with_suspended_replica(struct pair *primary)
+{
+    static const enum arl_verb writes[] = {ARL_RENEW, ARL_CHECK};
+    struct pair *replica = primary->replica;
+    primary->replica = NULL;
+    kill(replica->real.pid, SIGSTOP);
+    for (size_t i = 0; i < sizeof(writes) / sizeof(*writes); i++) {
+        reconnect(primary);
+        redisReply *reply = ask(primary, "WAIT 1 1");
+        expect(reply->integer == node_acks(&primary->node, primary->written), "WAIT without a write");
+        freeReplyObject(reply);
+        compare_lock(primary, writes[i]);
+        compare_wait(primary);
+    }
+    kill(replica->real.pid, SIGCONT);
+    primary->replica = replica;
+    compare_wait(primary);
+}
+
+void model_compare_nodes(const struct real_server servers[2], struct resp_buffer *buffer)
+{
+    static struct pair pairs[2];
+    struct pair *a = &pairs[0], *b = &pairs[1];
+    uint32_t id = 0;
+    buffer->term_key = TERM_KEY;
+    buffer->term_key_length = strlen(TERM_KEY);
+    for (int i = 0; i < 2; i++) {
+        pairs[i].real = servers[i];
+        pairs[i].buffer = buffer;
+        reconnect(&pairs[i]);
+        node_start(&pairs[i].node, &(struct server_hooks){0}, ++id);
+    }
+    compare_all(a);
+    node_promote(&a->node, ++id); /* a server's first replica changes its replication id */
+    follow(b, a);
+    compare_all(a);
+    compare_all(b);
+    compare_with_suspended_replica(a);
+    promote(b, a, ++id);
+    compare_all(b);
+    follow(a, b);
+    compare_all(b);
+    compare_all(a);
+    promote(a, b, ++id);
+    compare_all(a);
+    compare_all(b); /* a replaced primary keeps its term */
+    freeReplyObject(ask(a, "FLUSHALL"));
+    node_flush(&a->node);
+    compare_all(a);
+}
