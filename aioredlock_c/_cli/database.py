@@ -91,6 +91,15 @@ class Database:
         """Return the node that owns a key's slot, as far as is known."""
         return self._slots.get(key_slot(key), self.seed) if self.is_cluster else self.seed
 
+    def slot_owners(self) -> dict[Address, Node]:
+        """Return the cluster nodes that are known to own a slot, by address."""
+        owners = set(self._slots.values())
+        return {address: node for address, node in sorted(self._nodes.items()) if node in owners}
+
+    def count_unknown_slots(self) -> int:
+        """Return the number of cluster slots without a known owner."""
+        return REDIS_CLUSTER_HASH_SLOTS - len(self._slots)
+
     async def primaries(self) -> list[Node]:
         """Return every node that can store keys. Raise RedisError if they cannot all be identified."""
         if not self.is_cluster:
