@@ -13,6 +13,7 @@ from functools import partial
 from redis.asyncio import Redis
 
 from . import demo
+from .check import check
 from .output import EXIT_ERROR, EXIT_OK, note
 from .parser import parse
 from .release import release
@@ -71,6 +72,8 @@ def main(arguments: list[str] | None = None) -> int:
     try:
         if options.command == "demo":
             return _run_demo(options.url, options.times)
+        if options.command == "check":
+            return asyncio.run(ask(options.url, partial(check, key=options.key, as_json=options.json)))
         if options.command == "who":
             command = partial(who, match=options.match, as_json=options.json)
         else:
@@ -78,6 +81,6 @@ def main(arguments: list[str] | None = None) -> int:
         return asyncio.run(ask(options.url, partial(command, key=options.key, exact=options.exact)))
     except BrokenPipeError:  # as in `who | head`
         sys.stdout = None
-        return EXIT_OK
+        return EXIT_ERROR if options.command == "check" else EXIT_OK  # there, 0 would mean "fit"
     except KeyboardInterrupt:
         return 128 + signal.SIGINT

@@ -76,7 +76,22 @@ def _build_parser() -> _Parser:
     )
     release.add_argument("--token", help="release only this key, and only if it has this value")
 
-    for command in (who, release):
+    check = commands.add_parser(
+        "check",
+        help="report whether a server is fit for locks",
+        description="Check the eviction policy, permissions, queueing, replicas and protect_locks(). "
+        "Use the application's credentials. No setting is changed and no key is left.",
+        epilog="Exit status: 0 fit for locks, 1 a finding is 'fail' or 'unknown', 2 error.",
+    )
+    check.add_argument(
+        "key",
+        nargs="?",
+        metavar="NAME",
+        help="the key of one of your locks, if the user's keys are restricted",
+    )
+    check.add_argument("--json", action="store_true", help="print a JSON array")
+
+    for command in (who, release, check):
         command.add_argument("--url", help=f"the server, or any node of a cluster ({LOCAL})")
     return parser
 
@@ -93,7 +108,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
         return options
     if options.command == "release" and not (options.force or options.dry_run):
         parser.error("the following arguments are required: --force (or --dry-run)")
-    if options.exact and options.key is None:
+    if options.command == "who" and options.exact and options.key is None:
         parser.error("--exact requires a key")
     if options.url is None:
         if (options.key or "").lower().startswith(tuple(f"{scheme}://" for scheme in SCHEMES)):

@@ -1,0 +1,169 @@
+"""The `check` command: report whether a server or a cluster is fit for locks."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, field, replace
+
+from redis.asyncio import Redis
+from redis.exceptions import RedisError
+
+from .._keys import queue_key
+from .database import Database
+from .findings import (
+    ASK_THE_SERVER,
+    Finding,
+    Replicas,
+    Status,
+    count_replicas,
+    judge_eviction,
+    judge_replicas,
+    judge_server,
+    recommend_protection,
+)
+from .node import Node
+from .output import EXIT_OK, escape
+from .trials import Trials, read_facts
+
+EXIT_NOT_FIT = 1
+
+
+@dataclass(slots=True)
+class _Primary:
+    """What has been found about one primary. `trials` is None unless locks work there."""
+
+    address: str | None
+    findings: list[Finding] = field(default_factory=list)
+    replicas: Replicas | None = None
+    trials: Trials | None = None
+
+    def add(self, finding: Finding) -> Status:
+        self.findings.append(replace(finding, node=self.address))
+        return finding.status
+
+    @contextmanager
+    def reporting_errors(self, database: Database) -> Iterator[None]:
+        """Report a failed cluster node as a finding, so that the other nodes are still checked."""
+        try:
+            yield
+        except (RedisError, OSError) as error:
+            if not database.is_cluster:
+                raise
+            self.trials = None
+            message = f"the node could not be checked ({database.describe(error)})"
+            self.add(Finding("server", Status.FAIL, message, "make it reachable with the same credentials"))
+
+
+async def _listed_replicas(node: Node) -> int | None:
+    """Count a cluster node's replicas, including those that are down."""
+    table = await node.attempt("CLUSTER", "NODES")
+    if not isinstance(table, bytes):
+        return None
+    rows = [line.split()[:4] for line in table.splitlines()]
+    own_ids = {node_id for node_id, _, flags, _ in rows if b"myself" in flags}
+    return sum(primary_id in own_ids for *_, primary_id in rows)
+
+
+async def _examine(database: Database, node: Node, address: str | None, name: str | None) -> _Primary:
+    primary = _Primary(address)
+    with primary.reporting_errors(database):
+        facts = await read_facts(node)
+        if primary.add(judge_server(facts)) is Status.FAIL:
+            return primary
+        primary.add(judge_eviction(facts))
+        trials = Trials(database, node, name)
+        if primary.add(await trials.locking()) is Status.OK:
+            primary.trials = trials
+            primary.add(await trials.queue())
+            primary.add(await trials.fencing())
+        primary.replicas = count_replicas(
+            facts, await _listed_replicas(node) if database.is_cluster else None
+        )
+        primary.add(judge_replicas(primary.replicas))
+    return primary
+
+
+async def _examine_cluster(database: Database, name: str | None) -> list[_Primary]:
+    owners = database.slot_owners()
+    if name is not None and queue_key(name, True) == queue_key(name, False):  # a hash tag selects one node
+        tagged = database.node_of(database.encode(name))
+        owners = {address: node for address, node in owners.items() if node is tagged}
+    return [await _examine(database, node, f"{host}:{port}", name) for (host, port), node in owners.items()]
+
+
+async def _cluster_finding(database: Database) -> Finding:
+    """Try what a cluster client sends before it can route any command."""
+    for command in ("CLUSTER", "SLOTS"), ("COMMAND",):
+        if isinstance(reply := await database.seed.attempt(*command), RedisError):
+            message = f"cluster clients need {' '.join(command)} ({database.describe(reply)})"
+            return Finding("cluster", Status.FAIL, message, "allow +cluster|slots +command +asking")
+    if missing := database.count_unknown_slots():
+        return Finding("cluster", Status.FAIL, f"slots without a primary: {missing:,}", "assign all slots")
+    return Finding("cluster", Status.OK, "every slot has a primary")
+
+
+async def _protection_findings(database: Database, primaries: list[_Primary]) -> list[Finding]:
+    """Find one value of `replicas` for all primaries, because a cluster client has only one."""
+    shards = [primary.replicas for primary in primaries if primary.replicas]
+    required = max((shard.majority for shard in shards), default=0)
+    problems = []
+    for primary in primaries:
+        with primary.reporting_errors(database):
+            if primary.trials and (problem := await primary.trials.protection_problem(required)):
+                problems.append(replace(problem, node=primary.address))
+    if problems:
+        return problems
+    if not primaries or not all(primary.trials for primary in primaries):
+        message = "protect_locks() could not be tried"
+        return [Finding("protection", Status.UNKNOWN, message, "resolve the other findings first")]
+    if len(shards) < len(primaries):
+        message = "the arguments of protect_locks() depend on the replicas"
+        return [Finding("protection", Status.UNKNOWN, message, ASK_THE_SERVER)]
+    return [recommend_protection(required, shards)]
+
+
+async def _findings(database: Database, name: str | None) -> list[Finding]:
+    # CLUSTER may have been renamed.
+    if database.is_cluster or (await read_facts(database.seed)).get("cluster_enabled") == "1":
+        findings = [await _cluster_finding(database)]
+        primaries = await _examine_cluster(database, name)
+    else:
+        findings, primaries = [], [await _examine(database, database.seed, None, name)]
+    protection = await _protection_findings(database, primaries)
+    return [*findings, *(finding for primary in primaries for finding in primary.findings), *protection]
+
+
+def _as_line(finding: Finding) -> str:
+    node = f"{finding.node}: " if finding.node else ""
+    remedy = f". Remedy: {finding.remedy}" if finding.remedy else ""
+    return escape(f"{finding.status.value:<8} {finding.check:<12} {node}{finding.message}{remedy}")
+
+
+async def check(client: Redis, key: str | None = None, *, as_json: bool = False) -> int:
+    """Print whether locks work on a server or a cluster. Change no setting and leave no key.
+
+    Args:
+        client: An unused client of the server, or of any cluster node. It is switched to RESP2.
+        key: The key of one of the application's locks, for a user whose keys are restricted. It is not accessed.
+        as_json: Print one JSON array instead of text.
+
+    Returns:
+        The exit status: 1 if any finding is "fail" or "unknown", otherwise 0.
+
+    Raises:
+        RedisError: The server could not be checked.
+    """
+    # In RESP3, redis-py does not return the reply to SUBSCRIBE. Its maintenance notifications require RESP3.
+    options = client.connection_pool.connection_kwargs
+    options.update({name: None for name in options if "maint_notifications" in name}, protocol=2)
+    async with Database(client) as database:
+        findings = await _findings(database, key)
+    if as_json:
+        objects = (json.dumps(asdict(finding) | {"status": finding.status.value}) for finding in findings)
+        print("[" + ",\n ".join(objects) + "]")
+    else:
+        print("\n".join(map(_as_line, findings)))
+    is_fit = all(finding.status in (Status.OK, Status.WARNING) for finding in findings)
+    return EXIT_OK if is_fit else EXIT_NOT_FIT
