@@ -97,7 +97,9 @@ def test_existing_keys_are_neither_read_nor_written(check, start):
         assert not check(server.url, "job").problems
         admin.echo("end")
         commands = list(iter(lambda: monitor.next_command()["command"], "ECHO end"))
-    assert [each for each in commands if data.keys() & each.split()] == ["EVAL return 0 1 arl-term"]
+    # A script's text ends with a newline; its own commands are listed separately.
+    named = [each for each in commands if data.keys() & each.rpartition("\\n")[2].split()]
+    assert named == ["EVAL return 0 1 arl-term"]
     assert {key: admin.get(key) for key in admin.keys()} == data and admin.config_get() == settings
 
 
@@ -145,7 +147,7 @@ def test_permissions(check, private):
     ],
 )
 def test_renamed_commands(check, start, commands, problems):
-    server = start(*(word for name in commands.split() for word in ("--rename-command", name, f"x{name}")))
+    server = start(*(word for name in commands.split() for word in ("--rename-command", name, f"hidden-{name}")))
     assert check(server.url).problems == problems
 
 
