@@ -27,7 +27,8 @@ class Worker:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "chaos.failover.worker"],
                 cwd=package_root,
-                env={**os.environ, "PYTHONPATH": path},
+                # Loading the system's certificates would take 0.1 s for each TLS connection.
+                env={**os.environ, "PYTHONPATH": path, "SSL_CERT_FILE": os.devnull},
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=errors,

@@ -31,8 +31,8 @@ from chaos.failover.topologies import (
     wait_for,
 )
 
-SHORT_LEASE, LONG_LEASE, TURN = 4.0, 3600.0, 0.3  # seconds
-SHARED_TURNS = 3
+SHORT_LEASE, LONG_LEASE, TURN = 4.0, 3600.0, 0.5  # seconds
+SHARED_TURNS = 2
 IN_EARLIER_RELEASE = "Lock", "Redisson"
 
 

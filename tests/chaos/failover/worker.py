@@ -27,13 +27,14 @@ import aioredlock_c.sync
 from chaos.clock import now
 from chaos.failover.jobs import GRACE, ISOLATED_USER, PRIMITIVES, SERVICE, Job
 
-INTERVAL = 0.1  # seconds between two calls of is_locked(), and before another attempt
+INTERVAL = 0.2  # seconds between two calls of is_locked(), and before another attempt
 EXPECTED = redis.RedisError, redis.exceptions.RedisClusterException, aioredlock_c.LockError
 
 
 @functools.cache
 def client_for(library, protected, topology, ports, authority, isolated, thread):
-    options = {"socket_timeout": 3, "socket_connect_timeout": 3}
+    # On a slow machine, a short connect timeout would flood the gates with abandoned TLS handshakes.
+    options = {"socket_timeout": 10, "socket_connect_timeout": 60}
     if authority:
         options |= {"ssl": True, "ssl_ca_certs": authority, "ssl_check_hostname": False}
     if isolated:
