@@ -6,6 +6,7 @@ if the connection breaks.
 
 from __future__ import annotations
 
+import re
 import secrets
 from collections.abc import Sequence
 from contextlib import suppress
@@ -35,6 +36,7 @@ redis.call('DEL', KEYS[1])
 if succeeded or type(result) == 'table' then return result end
 return redis.error_reply('ERR ' .. result)
 """
+_ECHO = re.compile(r", with args beginning.*| script: \w{40}.*", re.DOTALL)
 # By a part of the error's class name or text.
 _REMEDIES = {
     "OutOfMemory": "free memory or raise maxmemory",
@@ -42,6 +44,7 @@ _REMEDIES = {
     "NOREPLICAS": "bring the replicas online, or lower min-replicas-to-write",
     "MISCONF": "fix the persistence error in the server's log",
     "BUSY": "end the running script",
+    "ConnectionError": "if this is a proxy, connect to the server itself",
     "cluster is down": "restore the failed nodes",
 }
 
@@ -105,7 +108,7 @@ class Trials:
     def _problem(self, check: str, status: Status, effect: str, error: RedisError, remedy: str) -> Finding:
         if redirect_in(error) or "during rehashing" in str(error):
             return Finding(check, Status.UNKNOWN, "the slot of the scratch key is moving", "check again")
-        reason = self._database.describe(error).partition(", with args beginning")[0]
+        reason = _ECHO.sub("", self._database.describe(error))
         remedy = next((text for part, text in _REMEDIES.items() if part in reason), remedy)
         return Finding(check, status, f"{effect} ({reason})", remedy)
 
@@ -170,7 +173,8 @@ class Trials:
             if isinstance(reply, RedisError):
                 remedy = f"allow +hello +{subscribe} +{publish} +pubsub|{numsub}"
                 remedy += " +lpop +rpush +lrem +lpos +lrange &arl:*"
-                remedy += " ~{NAME*, on Redis 7 or later" if is_cluster else ", and connect without a proxy"
+                if is_cluster:
+                    remedy += " ~{NAME*, on Redis 7 or later"
                 return self._problem("queue", Status.WARNING, effect, reply, remedy)
         return Finding("queue", Status.OK, "waiters queue on the server")
 
