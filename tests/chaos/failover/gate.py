@@ -10,6 +10,7 @@ from contextlib import ExitStack, suppress
 from support.looped import HOST, Looped
 
 TLS_HANDSHAKE = b"\x16"
+HANDSHAKE_INTERVAL = 0.02  # seconds
 GREETING_BYTES = 512
 EVERYBODY = b""
 
@@ -27,6 +28,7 @@ class Gate(Looped):
         self._listener = socket.create_server((HOST, 0))
         self._listener.setblocking(False)
         self.port = self._listener.getsockname()[1]
+        self._admission = asyncio.Lock()
         self._dropped: list[bytes] = []
 
     def drop(self, peer: bytes) -> None:
@@ -55,6 +57,9 @@ class Gate(Looped):
             self._loop.remove_reader(peer)
         peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         tls = self._tls if peer.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE else None
+        if tls:  # on a slow machine, a burst of handshakes would time out the established connections
+            async with self._admission:
+                await asyncio.sleep(HANDSHAKE_INTERVAL)
         reader = asyncio.StreamReader()
         transport, protocol = await self._loop.connect_accepted_socket(
             lambda: asyncio.StreamReaderProtocol(reader), peer, ssl=tls

@@ -31,7 +31,7 @@ from chaos.failover.topologies import (
     wait_for,
 )
 
-SHORT_LEASE, LONG_LEASE, TURN = 4.0, 3600.0, 0.5  # seconds
+SHORT_LEASE, LONG_LEASE, TURN = GRACE, 3600.0, 0.5  # seconds
 SHARED_TURNS = 2
 IN_EARLIER_RELEASE = "Lock", "Redisson"
 
@@ -174,6 +174,8 @@ class Run:
             for job in self._jobs(group, holder, ("asyncio", "sync", "blocked")):
                 self.contests.append(Contest(group, job.key, holder, expects_overlap=not protects_holder))
                 holder.start(replace(job, protected=protects_holder, lease=lease, **route))
+                if job.form == "blocked":  # each has its own client; avoid a burst of connections
+                    self._wait(f"{job.key} is held", lambda job=job, holder=holder: not holder.holds(job.key))
                 form = "asyncio" if job.form == "blocked" else job.form
                 contending.append(replace(job, protected=protects_contender, form=form))
         self._wait(

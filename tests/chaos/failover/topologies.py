@@ -34,7 +34,7 @@ def wait_for(event: str, missing: Callable[[], object]) -> None:
     while rest := missing():
         if time.monotonic() > deadline:
             raise ScenarioError(f"timed out waiting until {event}: {rest}")
-        time.sleep(0.1)
+        time.sleep(0.2)
 
 
 class Member(NamedTuple):
