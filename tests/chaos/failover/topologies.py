@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import NamedTuple
 
+import redis
 from support.clusters import SLOTS, call
 from support.servers import HOST, Server, start_server
 
@@ -31,7 +32,12 @@ class ScenarioError(Exception):
 def wait_for(event: str, missing: Callable[[], object]) -> None:
     """Wait until `missing()` returns nothing."""
     deadline = time.monotonic() + STEP_TIMEOUT
-    while rest := missing():
+    while True:
+        try:
+            if not (rest := missing()):
+                return
+        except (redis.ConnectionError, redis.TimeoutError) as error:  # a promotion disconnects all clients
+            rest = error
         if time.monotonic() > deadline:
             raise ScenarioError(f"timed out waiting until {event}: {rest}")
         time.sleep(0.2)
