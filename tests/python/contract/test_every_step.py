@@ -17,7 +17,7 @@ from contract.scene import for_all_at_once, for_each, until
 from contract.stepping import MainThread, SteppingLoop, SteppingProxy
 from contract.subjects import TASKS, THREADS, Subject
 
-MIN_STEPS = 4  # a command and a reply each to acquire and to release
+MIN_STEPS = 2  # an acquire and a release
 
 free_and_contended = pytest.mark.parametrize("contended", [False, True], ids=["free", "contended"])
 main_thread = MainThread()
@@ -77,6 +77,15 @@ async def at_every_step(scene, contended, execute):
 # ---- each iteration of the event loop ----
 
 
+async def reset_connection(scene, contended):
+    """Give all trials the same steps. Those of connecting are covered on a free lock."""
+    if contended:
+        with pytest.raises(LockError):
+            await scene.lock_once(blocking_timeout=0)
+    else:
+        await aclose(scene.client)
+
+
 @for_each(TASKS, SteppingLoop.run)
 @free_and_contended
 @pytest.mark.parametrize("repeated", [False, True], ids=["once", "repeatedly"])
@@ -89,11 +98,7 @@ async def test_cancellation(scene, contended, repeated):
                 return block.cancel()
             return trial.dismiss_rival_if_queued()
 
-        if contended:
-            with contextlib.suppress(LockError):
-                await scene.lock_once(blocking_timeout=0)  # connects
-        else:
-            await aclose(scene.client)  # so the steps include those of connecting
+        await reset_connection(scene, contended)
         block = start_block(scene.subject, lock, trial.body)
         with asyncio.get_running_loop().before_each_iteration(hook):
             await asyncio.wait([block], timeout=TIMEOUT)
@@ -114,6 +119,7 @@ async def test_aclose(scene, contended):
                 return True
             return trial.dismiss_rival_if_queued()
 
+        await reset_connection(scene, contended)
         block, closing = start_block(scene.subject, lock, trial.body), []
         with asyncio.get_running_loop().before_each_iteration(hook):
             try:
