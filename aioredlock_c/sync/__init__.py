@@ -8,6 +8,7 @@
 One daemon thread per process acquires, renews and releases the locks of all threads.
 """
 
+from .._session.protection import protect_locks
 from ..exceptions import LockError, LockLostError, LockNotAcquiredError, LockNotOwnedError
 from .decorator import locked
 from .hold import Hold
@@ -27,4 +28,5 @@ __all__ = [
     "ReadWriteLock",
     "Semaphore",
     "locked",
+    "protect_locks",
 ]
