@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import weakref
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
@@ -124,10 +125,10 @@ class HoldTable(Generic[HoldT, HandleT]):
 
     def _take_block(self, block: Entry[HoldT, HandleT]) -> list[Entry[HoldT, HandleT]]:
         """If the block has released its hold and acquired another, its exit gives that one back."""
-        newest = next(iter(self._newest_first(block.caller)))
-        if not block.hold.open and _is_acquired(newest):
+        newer = itertools.takewhile(lambda entry: entry is not block, self._newest_first(block.caller))
+        if not block.hold.open and (replacement := next(filter(_is_acquired, newer), None)):
             self.discard(block)
-            block = newest
+            block = replacement
         return self._take(block)
 
     def _take(self, entry: Entry[HoldT, HandleT]) -> list[Entry[HoldT, HandleT]]:

@@ -27,7 +27,9 @@ async def acquire_all(mutexes: Sequence[Mutex], group: HoldGroup, caller: Caller
             group.add(hold)
     if not missing:
         return True
-    holds = await run_steps(functools.partial(_take_in_order, missing), caller.owner, wait)
+    holds = await run_steps(
+        functools.partial(_take_in_order, missing, tuple(group.holds)), caller.owner, wait
+    )
     if holds is None:
         return False
     for mutex, hold in zip(missing, holds, strict=True):
@@ -36,16 +38,19 @@ async def acquire_all(mutexes: Sequence[Mutex], group: HoldGroup, caller: Caller
     return True
 
 
-async def _take_in_order(mutexes: Sequence[Mutex], steps: Steps) -> list[InnerHold]:
+async def _take_in_order(
+    mutexes: Sequence[Mutex], reentered: Sequence[InnerHold], steps: Steps
+) -> list[InnerHold]:
     # The first key alone: two callers that tried all keys at once could each get some, and both fail.
     holds = [await steps.take(InnerHold.of(mutexes[0], steps.owner))]
     holds += await steps.try_each(mutexes[1:])
     refused = next((index for index, hold in enumerate(holds) if not hold.acquired), None)
-    if refused is None:
-        return holds
-    steps.release(holds[refused:])  # to keep a later key while waiting for an earlier one could deadlock
-    for index in range(refused, len(mutexes)):
-        steps.ensure_held()
-        holds[index] = await steps.take(InnerHold.of(mutexes[index], steps.owner))
-    await steps.verify(holds[:-1])  # one may have been deleted during the wait
+    older = list(reentered)
+    if refused is not None:
+        steps.release(holds[refused:])  # to keep a later key while waiting for an earlier one could deadlock
+        for index in range(refused, len(mutexes)):
+            holds[index] = await steps.take(InnerHold.of(mutexes[index], steps.owner))
+        older += holds[:-1]
+    if older:
+        await steps.verify(older)  # one may have been deleted during the wait
     return holds

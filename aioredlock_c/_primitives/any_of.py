@@ -9,35 +9,20 @@ from dataclasses import dataclass
 
 from .._compat import clock
 from .._compat.event_loop import jitter, timeout
-from .._core import Operation, _skip
-from .._options import ONE_ATTEMPT, WaitLimit, WaitPolicy, wait_policy
-from .board import Permits
+from .._core import Operation
+from .._options import ONE_ATTEMPT, WaitLimit, WaitPolicy
+from .board import MAX_WITHOUT_BOARD, Permits
+from .deadline import Deadline
 from .hold import KeyHold
 from .protocols import Owner
 
 MAX_ORDERED = 4  # so few permits are searched in order; collisions cannot cost many round trips
-MIN_QUEUE_TIME = 0.001  # seconds; no time at all would mean one more attempt, with its own reply timeout
 MAX_UNSEEN = 16  # permits to wait for after a search that did not see all of them in use
 SEARCH_RETRY_DELAY = 0.5  # seconds until such a search is repeated
 
 
 class _SearchAgainError(Exception):
     """Ends a wait that does not cover all permits."""
-
-
-class Deadline:
-    """The end of a wait, by the clock of leases, which `testing.server()` advances."""
-
-    def __init__(self, wait: WaitPolicy) -> None:
-        self.wait, self._end = wait, _skip(0) + wait.timeout
-
-    def time_left(self) -> float:
-        """Return the seconds until the wait ends."""
-        return self._end - _skip(0)
-
-    def rest(self) -> WaitPolicy:
-        """Return the policy for the rest of a blocking wait."""
-        return wait_policy(True, max(self.time_left(), MIN_QUEUE_TIME))
 
 
 @dataclass
@@ -55,7 +40,7 @@ class AnyOf:
     cursor: Cursor
 
     async def acquire(self, owner: Owner, deadline: Deadline) -> KeyHold | None:
-        """Like `Primitive.acquire`. The caller counts the wait for `stats()`."""
+        """Like `Primitive.acquire`. For a large semaphore, the caller counts the wait for `stats()`."""
         limit, limited = self.permits.limit, deadline.wait.limit is WaitLimit.TIMEOUT
         if limit > 1:
             owner = None  # to hold one permit and wait for any other is no deadlock
@@ -77,7 +62,7 @@ class AnyOf:
     def _acquire_at(self, index: int, owner: Owner, wait: WaitPolicy) -> Operation[KeyHold | None]:
         mutex = self.permits.mutex(index + 1)
         hold = KeyHold(mutex.client, mutex.name, mutex.server_key, mutex.options, owner)
-        hold.internal_wait = True
+        hold.internal_wait = self.permits.limit > MAX_WITHOUT_BOARD
         return hold.acquire(wait)
 
     async def _search(self, owner: Owner, attempts: int) -> KeyHold | None:

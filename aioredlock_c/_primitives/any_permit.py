@@ -9,15 +9,15 @@ from .._options import WaitLimit, WaitPolicy, lock_options
 from .._session.stats import Tally
 from .._transport.errors import names_of, with_message
 from .._transport.redis_py import errors_of
-from .any_of import AnyOf, Cursor, Deadline
-from .board import Board, Permits
+from .any_of import AnyOf, Cursor
+from .board import MAX_WITHOUT_BOARD, Board, Permits
+from .deadline import MIN_REPLY_TIME, Deadline
 from .hold import KeyHold
 from .inner_hold import InnerHold
 from .mutex import Mutex
 from .permit_broker import BOARD_TICK, Broker, broker_of
 from .permit_requests import Refusal, Request
 from .protocols import Owner
-from .steps import MIN_REPLY_TIME
 
 # Where the server has no queue, the engine polls for the bell. That only serves to detect outages.
 _BELL_OPTIONS = lock_options(sleep=1.0, yield_to_pollers=False)
@@ -32,6 +32,8 @@ class AnyPermit:
 
     async def acquire(self, owner: Owner, wait: WaitPolicy) -> KeyHold | None:
         """See `Primitive`."""
+        if self.permits.limit <= MAX_WITHOUT_BOARD:  # stats() counts its waits by permit, as in version 0.2
+            return await AnyOf(self.permits, self.cursor).acquire(owner, Deadline(wait))
         tally, deadline = Tally(self.permits.client), Deadline(wait)
         try:
             board = Board.of(self.permits)

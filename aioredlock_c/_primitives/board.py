@@ -17,7 +17,7 @@ from .._log import log, printable
 from .._options import LockOptions
 from .._session.session import Session
 from .._transport.clients import Client
-from .._transport.detect import effective_client, encoding_of, is_cluster, pool_for
+from .._transport.detect import effective_client, is_cluster, pool_for
 from .._transport.errors import is_outage
 from .._transport.queries import run_script
 from .._transport.redis_py import pool_or_client
@@ -148,10 +148,9 @@ class Board:
     async def _run_update(self, arguments: Sequence[str]) -> list[str]:
         client = self.permits.client
         session = None if is_cluster(client) else self.session()
-        if session is None or not session.route.supports_watchdog:
+        if session is None:
             return await run_script(client, UPDATE_BOARD, self._keys, arguments, BOARD_TIMEOUT)
-        keys = [key.encode(encoding_of(client), "surrogateescape") for key in self._keys]
-        return await session.scripts.run(UPDATE_BOARD, keys, arguments)
+        return await session.scripts.run(client, UPDATE_BOARD, self._keys, arguments)
 
     async def peek(self) -> int | None:
         """Return the number that is most likely free, or None if all are claimed. Raises in an outage."""

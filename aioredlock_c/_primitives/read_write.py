@@ -16,16 +16,16 @@ from typing import TypeVar
 from .._core import _fork_generation
 from .._keys import READERS, TURN, related_key
 from .._options import WaitPolicy
+from .._session.protection import is_protected
 from .._transport.clients import Client
 from .._transport.detect import effective_client, is_cluster
-from .._transport.queries import run_script
 from .._transport.redis_py import pool_or_client
 from .hold_group import HoldGroup
 from .inner_hold import InnerHold
 from .mutex import Mutex
 from .owners import Caller, Mode
 from .read_write_holds import ReaderHold, RelatedHold, WriterHold
-from .reader_scripts import DRAIN_READERS, SCRIPT_TIMEOUT
+from .reader_scripts import DRAIN_READERS
 from .reader_set import ReaderSet
 from .steps import BusyError, RestartError, Steps, run_steps
 from .turnstile import Turnstile
@@ -42,7 +42,12 @@ _turnstiles: weakref.WeakKeyDictionary[ReaderSet, Turnstile] = weakref.WeakKeyDi
 
 
 def check_supported(client: Client, name: str) -> None:
-    """Raise ValueError if a ReadWriteLock cannot have this name."""
+    """Raise TypeError if a ReadWriteLock cannot use this client, or ValueError if it cannot have this name."""
+    if is_protected(client):
+        raise TypeError(
+            f"lock {name!r}: protect_locks() cannot protect a ReadWriteLock, whose set of readers may be lost in a "
+            "failover. Use Lock or RLock, or an unprotected client with another connection pool"
+        )
     _key_for(client, name, READERS)
 
 
@@ -66,6 +71,7 @@ class ReadWrite:
     """
 
     def __init__(self, writer: Mutex, lease: float) -> None:
+        check_supported(writer.client, writer.name)  # protect_locks() may have followed the constructor
         self._writer, self._lease = writer, lease
         self._readers_key = _key_for(writer.client, writer.server_key, READERS)
 
@@ -124,9 +130,12 @@ class ReadWrite:
 
     async def _drain(self, hold: WriterHold, gone: list[str], steps: Steps) -> list[str]:
         """Remove the readers that have ended from the set, and return some of the others."""
+        session = hold.session
+        steps.ensure_held()
+        assert session is not None  # while it is held
         keys, arguments = (hold.server_key, self._readers_key), (hold.uuid, *gone)
         still_held, *readers = await steps.request(
-            hold, lambda: run_script(hold.redis, DRAIN_READERS, keys, arguments, SCRIPT_TIMEOUT)
+            hold, lambda: session.scripts.run(hold.redis, DRAIN_READERS, keys, arguments)
         )
         if still_held != "1":
             await steps.verify([hold])  # so that the engine does not hand the lost key to another task
@@ -156,7 +165,7 @@ class ReadWrite:
                 raise RestartError
         if hold := await self._try_to_enter(readers, None, steps):
             return hold
-        if steps.time_left() <= 0:
+        if steps.deadline.time_left() <= 0:
             raise BusyError
         turnstile, turn = (
             _turnstiles.setdefault(readers, Turnstile()),

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from .._compat import clock
+from .._log import log
+from .._session.renewal import preconditions
 from .hold import REASON_DELETED
 from .inner_hold import CLEANUP_TIMEOUT, InnerHold
 from .operation import Batch
@@ -70,6 +72,7 @@ class ReaderHold(RelatedHold):
             raise request.outcome
         if request.outcome and self._may_be_member:
             self.readers.watch(self.reader_id, self, lease)
+            preconditions[self.value] = self.readers.check_command(self.reader_id)
         else:
             self._may_be_member = False
         return self._may_be_member
@@ -89,7 +92,12 @@ class ReaderHold(RelatedHold):
     async def before_release(self) -> None:
         """See `InnerHold`. The reply to LEAVE would prove nothing: a writer or a retry may have removed the ID."""
         if self.remaining() > 0:
-            await clock.wait(self.readers.submit(Request("CHECK", self.reader_id)).finished, CLEANUP_TIMEOUT)
+            check = self.readers.submit(Request("CHECK", self.reader_id))
+            await clock.wait(check.finished, CLEANUP_TIMEOUT)
+            if not isinstance(check.outcome, bool):
+                log.warning(
+                    "lock %r: the server has not confirmed that this reader was still registered", self.key
+                )
 
     def start_release(self, batch: Batch) -> None:
         """See `InnerHold`."""
@@ -111,6 +119,7 @@ class ReaderHold(RelatedHold):
         super()._on_collected()
 
     def _leave(self) -> None:
+        preconditions.pop(self.value, None)
         if self._may_be_member:
             self._may_be_member = False
             self._leaving = self.readers.submit(Request("LEAVE", self.reader_id))

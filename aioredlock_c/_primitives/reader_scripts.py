@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from .._transport.queries import Script
 
-SCRIPT_TIMEOUT = 5.0  # seconds for a reply
-
 # ARGV has three elements for each request. The result has 1 for each reader that is then in the set, otherwise 0.
 UPDATE_READERS = Script("""\
 local writer_key, readers_key = KEYS[1], KEYS[2]

@@ -6,7 +6,7 @@ import asyncio
 import functools
 import math
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
@@ -15,10 +15,10 @@ from .._compat.event_loop import start_task
 from .._core import _fork_generation
 from .._session.session import Session
 from .._transport.clients import Client
+from .._transport.detect import encoding_of
 from .._transport.errors import is_transient, with_message
-from .._transport.queries import run_script
 from .._transport.redis_py import errors_of
-from .reader_scripts import SCRIPT_TIMEOUT, UPDATE_READERS
+from .reader_scripts import UPDATE_READERS
 
 MAX_BATCH = 1000  # requests in one script
 CHECKS_PER_LEASE = 4  # more often than renewals
@@ -55,7 +55,7 @@ class ReaderSet:
     """Sends the requests in order, with one script in flight for all that have accumulated.
 
     Attributes:
-        session: That of the newest reader. Its shutdown waits for the requests.
+        session: That of the newest reader. It sends the requests, and its shutdown waits for them.
     """
 
     session: Session
@@ -102,9 +102,7 @@ class ReaderSet:
             arguments = [word for each in batch for word in (each.verb, each.reader_id, each.own_uuid)]
             outcomes: list[bool | Exception]
             try:
-                replies = await run_script(
-                    self._client, UPDATE_READERS, self._keys, arguments, SCRIPT_TIMEOUT
-                )
+                replies = await self.session.scripts.run(self._client, UPDATE_READERS, self._keys, arguments)
                 outcomes = [reply == "1" for reply, _ in zip(replies, batch, strict=True)]
             except Exception as error:
                 outcomes = [with_message(error, f"lock {self._keys[0]!r}: {error}") for _ in batch]
@@ -138,6 +136,11 @@ class ReaderSet:
             self.submit(request)
 
     # ---- periodic checks ----
+
+    def check_command(self, reader_id: str) -> Sequence[object]:
+        """Return a command that checks one reader, for the watchdog."""
+        keys = [key.encode(encoding_of(self._client), "surrogateescape") for key in self._keys]
+        return "EVAL", UPDATE_READERS.text, len(keys), *keys, "CHECK", reader_id, NO_UUID
 
     def watch(self, reader_id: str, member: Member, lease: float) -> None:
         """Check that a reader is still in the set, until it leaves. `lease` is in seconds."""

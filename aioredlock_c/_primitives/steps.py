@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import weakref
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
 from .._compat import clock
 from .._compat.event_loop import jitter, timeout
-from .._core import _skip
-from .._options import ONE_ATTEMPT, WaitLimit, WaitPolicy, wait_policy
+from .._log import log, printable
+from .._options import ONE_ATTEMPT, WaitPolicy
 from .._transport.errors import is_transient, names_of
 from .._transport.redis_py import errors_of
 from ..exceptions import LockError
+from .deadline import MIN_REPLY_TIME, Deadline
 from .inner_hold import CLEANUP_TIMEOUT, InnerHold
 from .mutex import Mutex
 from .operation import Batch
@@ -21,10 +24,9 @@ from .protocols import Owner
 T = TypeVar("T")
 HoldT = TypeVar("HoldT", bound=InnerHold)
 
-MIN_WAIT = 0.001  # seconds; no time at all would mean one attempt, with the client's whole reply timeout
-MIN_REPLY_TIME = 1.0  # seconds that a reply may take even if the timeout ends sooner
 FIRST_STEP_RETRY = 0.02  # seconds after a failed step; it doubles with each failure
 MAX_STEP_RETRY = 0.4  # seconds
+MAX_STEP_TIME = 5.0  # seconds of failures, after which other processes get a turn at the keys
 
 
 class BusyError(Exception):
@@ -46,13 +48,16 @@ async def run_steps(algorithm: Callable[[Steps], Awaitable[T]], owner: Owner, wa
             await steps.release_all()
             return None
         except RestartError:
+            has_time = steps.deadline.time_left() > 0  # if an outage uses it up below, the next step raises
             await steps.release_all()
-            if steps.time_left() <= 0:
+            if not has_time:
                 return None
         except BaseException:
-            steps.abandon_all()
+            for hold in steps.finish():
+                hold.abandon()
             raise
         else:
+            steps.finish()
             return result
 
 
@@ -71,40 +76,47 @@ class Steps:
     """The keys that an acquisition has taken so far, and the time that it has left."""
 
     def __init__(self, owner: Owner, wait: WaitPolicy) -> None:
-        self.owner, self._wait = owner, wait
-        self._deadline = _skip(0) + wait.timeout  # by the clock of leases, which testing.server() advances
+        self.owner, self.deadline = owner, Deadline(wait)
         self._held: dict[InnerHold, None] = {}  # an ordered set
+        self._waiting: InnerHold | None = None
         self._releases = Batch()
         self._server_has_replied = False
-
-    def time_left(self) -> float:
-        """Return the seconds until the wait ends; zero or less for a single attempt."""
-        return self._deadline - _skip(0)
-
-    def _reply_timeout(self) -> float | None:
-        return max(self.time_left(), MIN_REPLY_TIME) if self._wait.limit is WaitLimit.TIMEOUT else None
 
     # ---- taking keys ----
 
     async def wait_for(self, hold: InnerHold) -> None:
-        """Acquire a hold that the caller will release itself. Raises BusyError, or the client's error."""
-        limited = self._wait.limit is WaitLimit.TIMEOUT
-        wait = wait_policy(True, max(self.time_left(), MIN_WAIT)) if limited else self._wait
+        """Acquire a hold that the caller will release itself. Raises BusyError, RestartError or the client's error."""
+        wait, self._waiting = self.deadline.rest(), hold
         try:
             await hold.acquire(wait)
         except Exception as error:
             # If earlier steps have used up the time, a missing reply says nothing about the server.
-            used_up = self._server_has_replied and wait.timeout < min(MIN_REPLY_TIME, self._wait.timeout / 2)
-            if not (used_up and "TimeoutError" in names_of(error)):
+            used_up = wait.timeout < min(MIN_REPLY_TIME, self.deadline.wait.timeout / 2)
+            if not (used_up and self._server_has_replied and "TimeoutError" in names_of(error)):
                 raise
         if not hold.acquired:
             raise BusyError
         self._server_has_replied = True
 
+    def _keep(self, hold: InnerHold) -> None:
+        self._held[hold] = None
+        hold.users.add(weakref.ref(self))
+
+    def _forget(self, hold: InnerHold) -> None:
+        self._held.pop(hold, None)
+        hold.users.discard(weakref.ref(self))
+
+    def key_ended(self, hold: InnerHold) -> None:
+        """See `KeyUser`. To go on waiting would be futile, and a writer would no longer keep new readers out."""
+        self._server_has_replied &= hold.reason != "expired"
+        if hold.reason is not None and self._waiting is not None:
+            self._waiting.fail_acquire(RestartError())
+
     async def take(self, hold: HoldT) -> HoldT:
         """Like `wait_for`, for a hold that is released if the acquisition does not complete."""
-        self._held[hold] = None
+        self.ensure_held()
         await self.wait_for(hold)
+        self._keep(hold)
         return hold
 
     async def try_each(self, mutexes: Sequence[Mutex]) -> list[InnerHold]:
@@ -114,11 +126,15 @@ class Steps:
         try:
             for attempt in attempts:
                 batch.start(attempt)
-            await batch.wait(self._reply_timeout())
+            await batch.wait(self.deadline.reply_timeout())
+            if batch.errors or any(hold.waiting for hold in holds):
+                self._server_has_replied = False
         finally:
             for attempt in attempts:
                 attempt.close()
-            self._held.update(dict.fromkeys(hold for hold in holds if hold.acquired))
+            for hold in holds:
+                if hold.acquired:
+                    self._keep(hold)
         return holds
 
     # ---- checking them ----
@@ -146,11 +162,11 @@ class Steps:
 
     async def request(self, hold: InnerHold, send: Callable[[], Awaitable[T]]) -> T:
         """Repeat a request about `hold` through an outage. Raises like `ensure_held`, or the client's error."""
-        delay = FIRST_STEP_RETRY
+        delay, started_at = FIRST_STEP_RETRY, clock.monotonic()
         while True:
             self.ensure_held()
             try:
-                async with timeout(self._reply_timeout()):
+                async with timeout(self.deadline.reply_timeout()):
                     return await _in_own_task(send())
             except asyncio.TimeoutError:
                 text = f"lock {hold.key!r}: the server did not answer in time"
@@ -158,9 +174,16 @@ class Steps:
             except Exception as error:
                 if not is_transient(error):
                     raise
-                await clock.sleep(max(min(jitter.uniform(delay / 2, delay), self.time_left()), 0))
-                if self.time_left() <= 0:
+                await clock.sleep(max(min(jitter.uniform(delay / 2, delay), self.deadline.time_left()), 0))
+                if self.deadline.time_left() <= 0:
                     raise
+                if clock.monotonic() - started_at > MAX_STEP_TIME:
+                    log.warning(
+                        "lock %r: a script keeps failing, so the acquire starts again: %s",
+                        hold.key,
+                        printable(error),
+                    )
+                    raise RestartError from None
             delay = min(delay * 2, MAX_STEP_RETRY)
 
     # ---- giving them back ----
@@ -168,7 +191,7 @@ class Steps:
     def release(self, holds: Iterable[InnerHold]) -> None:
         """Begin to release holds that are no longer needed."""
         for hold in holds:
-            self._held.pop(hold, None)
+            self._forget(hold)
             if hold.open:
                 hold.start_release(self._releases)
 
@@ -176,12 +199,16 @@ class Steps:
         """Release every key, the newest first, and wait briefly for the server."""
         holds = list(reversed(self._held))
         self.release(holds)
-        await self._releases.wait(CLEANUP_TIMEOUT)
-        for hold in holds:
-            await hold.after_release()
-        self._releases = Batch()
+        releases, self._releases = self._releases, Batch()
+        with contextlib.suppress(asyncio.TimeoutError):
+            async with timeout(CLEANUP_TIMEOUT):
+                await releases.wait()
+                for hold in holds:
+                    await hold.after_release()
 
-    def abandon_all(self) -> None:
-        """Release every key without waiting."""
-        for hold in reversed(self._held):
-            hold.abandon()
+    def finish(self) -> list[InnerHold]:
+        """Stop watching the keys, and return them, the newest first."""
+        holds = list(reversed(self._held))
+        for hold in holds:
+            self._forget(hold)
+        return holds

@@ -34,6 +34,11 @@ _IO_THREAD_STALLED = (
     "code that keeps the GIL, a slow finalizer, or a greenlet that does not yield"
 )
 
+KEY_GONE = -1  # the reply of a renewal
+
+# Commands that check what a lease depends on besides its key, by the key's value. After the reply [0] it is lost.
+preconditions: dict[bytes, Sequence[object]] = {}
+
 
 @dataclass(frozen=True)
 class Lease:
@@ -126,7 +131,12 @@ async def _renew_overdue(session: Session, link: Link) -> None:
         return
     try:
         renewals = [lease.renew_command() for lease in unreported]
-        replies = await pipeline(link, [*renewals, *_barrier_commands(session)], REPLY_TIMEOUT)
+        checks = {lease: check for lease in unreported if (check := preconditions.get(lease.value))}
+        replies = await pipeline(
+            link, [*checks.values(), *renewals, *_barrier_commands(session)], REPLY_TIMEOUT
+        )
+        failed = {lease for lease, reply in zip(checks, replies, strict=False) if reply == [0]}
+        del replies[: len(checks)]
         barrier = _barrier_replies(replies[len(renewals) :])
         for reply in replies[: len(renewals)]:
             outcome: object = reply
@@ -137,6 +147,8 @@ async def _renew_overdue(session: Session, link: Link) -> None:
                 and reply.startswith(("MOVED ", "ASK "))
             ):
                 outcome = await _follow_redirect(session.route, reply, unreported[0])
+            if unreported[0] in failed:
+                outcome = KEY_GONE
             _report(session, unreported.popleft(), outcome if isinstance(outcome, int) else None, barrier)
     finally:
         for lease in unreported:

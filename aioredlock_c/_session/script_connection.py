@@ -11,14 +11,16 @@ from collections.abc import Sequence
 from .._compat.event_loop import timeout
 from .._core import Session
 from .._transport.base import Route
+from .._transport.clients import Client
+from .._transport.detect import encoding_of
 from .._transport.errors import with_message
-from .._transport.queries import Script
+from .._transport.queries import Script, run_script
 from .._transport.resp import ErrorReply, Link, Reply, pipeline
 from .shutdown import Shutdown
 
 
 class ScriptConnection:
-    """Pipelines the scripts that have accumulated. It does not follow the redirects of a cluster."""
+    """Pipelines the scripts that have accumulated."""
 
     def __init__(self, session: Session, route: Route, shutdown: Shutdown) -> None:
         self.link: Link | None = None
@@ -26,23 +28,46 @@ class ScriptConnection:
         self._queue: list[tuple[Sequence[object], asyncio.Future[Reply | Exception]]] = []
         self._sending = False
 
-    async def run(self, script: Script, keys: Sequence[bytes], arguments: Sequence[str]) -> list[str]:
-        """Run a script that returns a flat array, and return its elements as text. Raises the client's error."""
-        reply = await self._send("EVALSHA", script.sha, len(keys), *keys, *arguments)
-        if isinstance(reply, ErrorReply) and reply.startswith("NOSCRIPT"):
-            reply = await self._send("EVAL", script.text, len(keys), *keys, *arguments)
-        if isinstance(reply, list):
-            return [each.decode() if isinstance(each, bytes) else str(each) for each in reply]
-        if isinstance(reply, Exception):  # other callers may raise it too
-            raise with_message(reply, str(reply))
-        self.close()  # after READONLY or NOAUTH, only a new connection helps
-        raise self._route.server_error(str(reply))
+    async def run(
+        self, client: Client, script: Script, keys: Sequence[str], arguments: Sequence[str]
+    ) -> list[str]:
+        """Like `run_script`. `client` sends it only over a relay, after a redirect, or if the session has closed."""
+        if self._route.supports_watchdog and not self._session._ended:
+            words = (
+                len(keys),
+                *(key.encode(encoding_of(client), "surrogateescape") for key in keys),
+                *arguments,
+            )
+            reply = await self._evaluate(script, words)
+            if isinstance(reply, list):
+                return [
+                    each.decode(errors="surrogateescape") if isinstance(each, bytes) else str(each)
+                    for each in reply
+                ]
+            if isinstance(reply, Exception):  # other callers may raise it too
+                raise with_message(reply, str(reply))
+            if not (self._route.is_cluster and str(reply).startswith(("MOVED ", "ASK ", "TRYAGAIN "))):
+                self.close()  # after READONLY or NOAUTH, only a new connection helps
+                raise self._route.server_error(self._route.redact(str(reply)))
+        return await run_script(client, script, keys, arguments, self._route.reply_timeout)
+
+    async def _evaluate(self, script: Script, words: Sequence[object]) -> Reply | Exception:
+        was_connected = self.link is not None
+        reply = await self._send("EVALSHA", script.sha, *words)
+        was_dead = (
+            was_connected
+            and isinstance(reply, self._route.errors.ConnectionError)
+            and not self._session._ended
+        )
+        if was_dead or (isinstance(reply, ErrorReply) and reply.startswith("NOSCRIPT")):
+            reply = await self._send("EVAL", script.text, *words)
+        return reply
 
     def close(self) -> None:
         """Close the connection. Unanswered scripts fail, and the next one reconnects."""
         link, self.link = self.link, None
         if link is not None and link.reader is not None and not link.transport.is_closing():
-            self._shutdown.close_connection(link, graceful=False)
+            self._shutdown.close_connection(link, graceful=not self._queue)
             link.reader.feed_eof()
 
     def _send(self, *command: object) -> asyncio.Future[Reply | Exception]:

@@ -122,7 +122,8 @@ def stats(redis: object) -> dict[str, int]:
     - held_now: current holds.
 
     In `acquired`, `released`, `given_up`, `lost`, `waiting_now` and `held_now`, one call of `acquire()` or one `with`
-    block counts once, however many keys it needs. The other figures count keys and commands.
+    block counts once, however many keys it needs. The exception is a semaphore of up to 8 permits, whose waits count
+    once for each permit. The other figures count keys and commands.
 
     Args:
         redis: The client that was given to the locks.

@@ -16,6 +16,8 @@ PRIMITIVES = {
     "Lock without renewal": lambda api, client, key, lease: api.Lock(client, key, timeout=lease),
     "Redisson": lambda api, client, key, lease: api.Redisson(client, key, ex=lease, retry_count=None),
     "Semaphore": lambda api, client, key, lease: api.Semaphore(client, key, 1, timeout=lease, renew=True),
+    "RLock": lambda api, client, key, lease: api.RLock(client, key, lease=lease),
+    "MultiLock": lambda api, client, key, lease: api.MultiLock(client, [key, f"{key}:second"], lease=lease),
 }
 
 

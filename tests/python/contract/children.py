@@ -128,8 +128,6 @@ def fork_in_block(port, locks):
         async def in_task():
             await start_block(kind, lock)
 
-        if kind.uses_client_pool and not kind.threaded:  # a pool of redis.asyncio is bound to one event loop
-            client = connect(kind, port)
         lock = kind.create(client, name, blocking_timeout=0)
         try:
             kind.call(lock, id) if kind.threaded else asyncio.run(in_task())
@@ -166,10 +164,6 @@ def fork_in_block(port, locks):
 def main():
     program, port, locks, *arguments = json.loads(sys.argv[1])
     logging.getLogger("aioredlock_c").setLevel(logging.ERROR)  # losses and missing releases are intended
-    if any(
-        BY_ID[subject].uses_client_pool for subject, _ in locks
-    ):  # these programs do not close their clients
-        warnings.filterwarnings("ignore", "unclosed|loop is closed", ResourceWarning)
     result = globals()[program](port, [(BY_ID[subject], name) for subject, name in locks], *arguments)
     if asyncio.iscoroutine(result):
         asyncio.run(result)

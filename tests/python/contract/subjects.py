@@ -39,11 +39,6 @@ class Subject:
         return self.export == "locked"
 
     @property
-    def uses_client_pool(self):
-        """Whether it also sends commands through the client's pool, so that redis-py's rules for pools apply."""
-        return bool(self.side) or self.kind == "large_semaphore"
-
-    @property
     def rivals(self):
         """The asyncio primitives that it excludes. The first one makes it wait in the most complex way."""
         if self.export == "MultiLock":

@@ -86,7 +86,7 @@ def test_a_short_hold_of_an_idle_semaphore_needs_no_board(run, any_server, key, 
     run(main, any_server)
 
 
-@pytest.mark.parametrize("limit", [3, LIMIT])
+@pytest.mark.parametrize("limit", [9, LIMIT])
 def test_stats_count_each_call_once(form, key, limit):
     async def main(client):
         api = form.Semaphore(client, key, limit, lease=300)

@@ -3,11 +3,12 @@
 import asyncio
 
 import pytest
+import redis
 from support.clients import client_of
 from support.forms import done
 from support.waiting import aeventually
 
-from aioredlock_c import LockLostError, MultiLock, stats
+from aioredlock_c import LockLostError, MultiLock, Relay, aclose, stats
 
 pytestmark = pytest.mark.portable
 
@@ -110,3 +111,30 @@ def test_names_are_checked(form, names):
             assert await done(hold.fence(names[0])) < await done(hold.fence(names[0]))
 
     form.run(main)
+
+
+@pytest.mark.mutual_exclusion
+def test_a_reentered_key_is_checked_too(form, names):
+    async def main(client):
+        with pytest.raises(LockLostError):
+            async with form.block(form.RLock(client, names[0], lease=300)):
+                form.admin.delete(names[0])
+                async with form.block(form.MultiLock(client, names)):
+                    pytest.fail("entered without the first key")
+
+    form.run(main)
+
+
+def test_silence_after_the_first_key_is_not_reported_as_busy(run, any_server, names):
+    async def main(client):
+        async def execute(*command):
+            if names[1].encode() in command:
+                await asyncio.Event().wait()
+            return await client.execute_command(*command)
+
+        relay = Relay(execute)
+        with pytest.raises((redis.TimeoutError, redis.ConnectionError)):
+            await MultiLock(relay, names[:2], lease=2).acquire(blocking_timeout=0.5)
+        await aclose(relay)
+
+    run(main, any_server)

@@ -8,9 +8,9 @@ import redis.exceptions
 from support.clients import client_of
 from support.commands import Interceptor, kind_of
 from support.forms import done
-from support.waiting import aeventually
+from support.waiting import aeventually, eventually
 
-from aioredlock_c import LockLostError, ReadWriteLock, Relay, RLock, aclose, stats
+from aioredlock_c import LockLostError, ReadWriteLock, Relay, RLock, aclose, protect_locks, stats
 from aioredlock_c._keys import READERS, related_key
 
 pytestmark = pytest.mark.portable
@@ -243,3 +243,50 @@ def test_exclusion_survives_delayed_lost_and_replayed_scripts(run, any_server, k
             pass
 
     run(main, any_server)
+
+
+@pytest.mark.wall_clock
+def test_a_reader_on_a_blocked_loop_learns_that_the_set_was_deleted(run, any_server, key):
+    async def main(client):
+        with pytest.raises(LockLostError, match="deleted"):
+            async with ReadWriteLock(client, key, lease=1.5).read as hold:
+                any_server.admin().delete(f"{key}:arl-readers")
+                eventually(lambda: not hold.is_locked())
+
+    run(main, any_server)
+
+
+def test_a_waiting_writer_restores_its_deleted_key(run, any_server, key):
+    async def main(client):
+        async with client_of(any_server) as other:
+            async with ReadWriteLock(client, key, lease=60).read:
+                writer = asyncio.create_task(ReadWriteLock(other, key, lease=3).write.acquire())
+                await aeventually(lambda: stats(other)["queued_now"])
+                assert await client.delete(key)
+                await aeventually(lambda: any_server.admin().exists(key))
+            await (await writer).release()
+
+    run(main, any_server)
+
+
+def test_it_needs_no_connection_of_the_clients_pool(form, key):
+    async def main(_):
+        client = form.client(max_connections=1)
+        taken = await done(client.connection_pool.get_connection())
+        lock = form.ReadWriteLock(client, key, blocking_timeout=20)
+        async with form.block(lock.write), form.block(lock.read) as hold:
+            assert hold.is_locked()
+        await done(client.connection_pool.release(taken))
+
+    form.run(main)
+
+
+def test_a_protected_client_is_refused(form, key):
+    async def main(client):
+        earlier = form.ReadWriteLock(client, key)
+        protect_locks(client, replicas=0)
+        for call in earlier.read.acquire, earlier.write.acquire, lambda: form.ReadWriteLock(client, key):
+            with pytest.raises(TypeError, match="protect_locks"):
+                await done(call())
+
+    form.run(main)

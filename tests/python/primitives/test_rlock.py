@@ -78,6 +78,7 @@ def test_a_block_that_released_early_leaves_other_holds_alone(form, key):
         async with form.block(lock):
             await done(lock.release())
             await done(lock.acquire())
+            await done((await done(lock.acquire())).release())
         assert not form.admin.exists(key)
 
     form.run(main)

@@ -236,7 +236,7 @@ def test_who_waits_bears_an_outage(run: Run, any_server: Server, key: str) -> No
                 with pytest.raises(redis.exceptions.ConnectionError):
                     await api.acquire(0)
                 waiting = asyncio.create_task(api.acquire())
-                await aeventually(lambda: stats(client)["waiting_now"] == 1)
+                await aeventually(lambda: stats(client)["waiting_now"] == 2)
                 proxy.accept()
                 permit = await waiting
                 assert permit is not None
