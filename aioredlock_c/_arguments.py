@@ -37,6 +37,8 @@ def reject_unknown(class_name: str, keywords: Iterable[str], *, always_renewed: 
     """
     for keyword in keywords:
         text = f"{class_name}() got an unexpected keyword argument {keyword!r}"
+        if keyword == "blocking" and always_renewed:
+            text += "; blocking_timeout=0 does not wait"
         for synonyms, (in_redisson, elsewhere) in _SYNONYMS.items():
             if keyword in synonyms and always_renewed and elsewhere == "timeout":
                 text += "; it is always renewed: lease sets the TTL, and blocking_timeout limits the wait"

@@ -105,6 +105,10 @@ def unsupported(redis: object, blocking: bool = False) -> TypeError:
         return TypeError(
             f"redis must be a synchronous client, not {name}: in tests, use aioredlock_c.testing.server()"
         )
+    elif blocking and isinstance(redis, str):
+        return TypeError(
+            "redis must be a synchronous client, not str: for a URL, pass redis.Redis.from_url(url)"
+        )
     elif blocking:
         return TypeError(
             f"redis must be a synchronous client, not {name}: aioredlock_c.Lock takes those of asyncio"

@@ -243,6 +243,7 @@ for _ in range(10):
     run_clean(source, any_server.port, key)
 
 
+@pytest.mark.wall_clock
 def test_a_process_that_may_have_no_more_threads(any_server: Server, key: str) -> None:
     """It is told so, and its locks work."""
     source = """

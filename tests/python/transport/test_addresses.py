@@ -66,6 +66,7 @@ async def prefer_the_second(host: Host, key: str) -> None:
 
 
 @pytest.mark.parametrize("kind", kinds("tcp", "tls"), ids=str)
+@pytest.mark.wall_clock
 def test_the_last_working_address_is_preferred_while_it_is_listed(
     run: Run, host: Host, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -106,6 +107,7 @@ def test_a_preferred_address_that_fails_is_abandoned(run: Run, host: Host, key: 
 
 
 @pytest.mark.parametrize("kind", kinds("tls"), ids=str)
+@pytest.mark.wall_clock
 def test_a_later_address_does_not_hide_a_wrong_certificate(run: Run, host: Host, key: str) -> None:
     async def main() -> None:
         host.second.refuse()
