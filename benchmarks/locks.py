@@ -14,18 +14,26 @@ Make = Callable[[str], Any]  # key -> an asynchronous context manager, one for e
 
 
 @contextlib.asynccontextmanager
-async def opened(kind: str, url: str, warm: int = 1, **arguments: Any) -> AsyncIterator[Make]:
+async def opened(
+    kind: str, url: str, warm: int = 1, replicas: int | None = None, **arguments: Any
+) -> AsyncIterator[Make]:
     """A maker of locks of `kind` for the time of the block, its connections (`warm` of them) open already.
 
     Kinds: `ours`, a Redisson; `our Lock`; `redis-py`, its asyncio Lock; `aioredlock-py`, its commands on its schedule;
     `python-redis-lock`, which blocks its loop:
-    for a process of one task. `arguments` are for `ours`.
+    for a process of one task. `arguments` are for `ours`. With `replicas`, the client's locks are protected.
     """
     from redis.asyncio import Redis
 
     client: Any = Redis.from_url(url)
     try:
         await asyncio.gather(*(client.ping() for _ in range(warm)))
+        if replicas is not None:
+            from aioredlock_c import Lock, protect_locks
+
+            protect_locks(client, replicas=replicas)
+            async with Lock(client, "warm"):  # waits for the grace period
+                pass
         make = _maker(kind, client, url, arguments)
         async with make("warm"):
             pass

@@ -1,3 +1,3 @@
 """One module for each part of a run. Each has TITLE, TARGET (as text) and `run(bench) -> Row`."""
 
-ORDER = ("tasks", "sync", "held", "handed_over", "joiner", "migration", "outages")
+ORDER = ("tasks", "sync", "held", "handed_over", "joiner", "migration", "outages", "protected")
