@@ -147,7 +147,9 @@ def test_permissions(check, private):
     ],
 )
 def test_renamed_commands(check, start, commands, problems):
-    server = start(*(word for name in commands.split() for word in ("--rename-command", name, f"hidden-{name}")))
+    server = start(
+        *(word for name in commands.split() for word in ("--rename-command", name, f"hidden-{name}"))
+    )
     assert check(server.url).problems == problems
 
 
