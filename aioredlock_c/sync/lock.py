@@ -251,6 +251,11 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
 
     # ---- redis-py's steps, for subclasses and for callers that know a token ----
 
+    def do_acquire(self, token: str | bytes) -> bool:
+        """Try once to set the key to `token`, and return whether it was free."""
+        reject_user_token(self._arl_redis, self._arl_name)
+        return super().do_acquire(token)  # type: ignore[arg-type]
+
     def do_release(self, expected_token: str | bytes) -> None:
         """Delete the key if its value is `expected_token`, whoever set it. Raises LockNotOwnedError otherwise."""
         hold = redis_py_lock.hold_with(self, expected_token)
@@ -308,6 +313,11 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
     def _arl_originals(self) -> Mapping[str, object]:
         return _ORIGINAL_MEMBERS
 
+    def _arl_replaces_do_acquire(self) -> bool:
+        """Our method only adds a check, so it must not hide that of a later base class."""
+        inherited = getattr(super().do_acquire, "__func__", None)
+        return inherited is not _REDIS_PY_DO_ACQUIRE or self._arl_replaces("do_acquire")
+
     # ---- called by SignalGuard ----
 
     def _arl_enter(self, progress: _Progress) -> Self:
@@ -329,7 +339,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         thread = ThreadId(threading.get_ident())
         if _entering and (outer := _entering.get((thread, id(self)))):
             outer.inner += (progress,)
-        if token is not None or self._arl_replaces("do_acquire"):
+        if token is not None or self._arl_replaces_do_acquire():
             reject_user_token(self._arl_redis, self._arl_name)
             polling = Polling(self._arl_options, wait, sleep)
             return self._arl_poll(progress, polling, redis_py_lock.encode_token(self, token))
@@ -362,12 +372,12 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
 
     def _arl_try_token(self, progress: _Progress, token: bytes) -> bool:
         """An interrupted SET is rolled back only if the key was free just before: its holder may use the same token."""
-        if self._arl_replaces("do_acquire") or not can_send_sync(self._arl_redis):
-            return self.do_acquire(token)  # type: ignore[arg-type]
+        if self._arl_replaces_do_acquire() or not can_send_sync(self._arl_redis):
+            return self.do_acquire(token)
         if query(self._arl_redis, key_exists(self._arl_binary_name or self._arl_name)):
             return False
         progress.token = token
-        return self.do_acquire(token)  # type: ignore[arg-type]
+        return self.do_acquire(token)
 
     def _arl_recover_acquire(self, progress: _Progress) -> None:
         place = threading.get_ident(), id(self)
@@ -431,4 +441,5 @@ def _abandon(hold: KeyHold | None) -> None:
         hold.abandon()
 
 
+_REDIS_PY_DO_ACQUIRE = RedisPyLock.do_acquire
 _ORIGINAL_MEMBERS = redis_py_lock.original_members(Lock)
