@@ -100,7 +100,10 @@ def _register(redis: Client, protection: Protection) -> None:
 
 def protection_of(client: object) -> Protection | None:
     """Return the protection that applies to a client's locks now, without I/O."""
-    owner = pool_or_client(effective_client(client))
+    client = effective_client(client)
+    if isinstance(client, Relay):  # it must not bypass the protection of the client that it wraps
+        client = getattr(client.execute_command, "__self__", client)
+    owner = pool_or_client(client)
     try:
         return _protected.get(owner)
     except TypeError:  # it is not hashable or has no weak references, so it was never registered

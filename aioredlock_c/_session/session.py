@@ -63,8 +63,8 @@ class Session(Core, asyncio.BufferedProtocol):
         encoding = encoding_of(pool)  # first, because it raises for an unknown encoding
         if protection is not None and not route.supports_watchdog:
             raise TypeError(
-                f"lock {name!r}: protect_locks() needs its own connection to the server, but this version of the "
-                "client library works only as a relay. Upgrade aioredlock_c, or use a supported version"
+                f"lock {name!r}: protect_locks() needs its own connection to the server, which a relay does not have. "
+                "Pass the client itself. If you did, its library's version is not supported: upgrade aioredlock_c"
             )
         self.route: Route = route
         self._protection = protection

@@ -39,7 +39,17 @@ static PyObject *describe(const struct session *s, const struct arl_verdict *ver
     }
 }
 
-void verdict_report(struct session *s, arl_ns now)
+static void warn_of_grace_period(struct session *s, arl_ns left)
+{
+    PyObject *text = describe(s, &(struct arl_verdict){.rejection = ARL_GRACE_PERIOD, .grace_left = left});
+
+    session_check(s, text == NULL ? NULL
+                                  : PyObject_CallMethod((PyObject *)s, "_on_grace_period", "Od", text,
+                                                        seconds_of(left)));
+    Py_XDECREF(text);
+}
+
+void verdict_report(struct session *s, int64_t term_ms, arl_ns now)
 {
     const struct arl_verdict verdict = *arl_verdict(s->engine);
     bool was_missing = s->replicas_missing;
@@ -47,6 +57,11 @@ void verdict_report(struct session *s, arl_ns now)
 
     if (verdict.rejection != 0 || verdict.accepted)
         s->replicas_missing = verdict.rejection == ARL_TOO_FEW_REPLICAS;
+    /* The lock looks taken, but another process's waiter may only have reserved it. */
+    if (verdict.rejection == 0 && !verdict.accepted && term_ms >= 0 && term_ms < s->grace / ARL_MS) {
+        events_take(s, now, NULL);
+        warn_of_grace_period(s, s->grace - term_ms * ARL_MS);
+    }
     if (verdict.rejection == 0 || verdict.rejection == ARL_OUTDATED)
         return;
     text = describe(s, &verdict);
@@ -58,8 +73,7 @@ void verdict_report(struct session *s, arl_ns now)
     errors_keep(s, verdict.request, text);
     events_take(s, now, NULL);
     if (verdict.rejection == ARL_GRACE_PERIOD)
-        session_check(s, PyObject_CallMethod((PyObject *)s, "_on_grace_period", "Od", text,
-                                             seconds_of(verdict.grace_left)));
+        warn_of_grace_period(s, verdict.grace_left);
     else if (s->replicas_missing && !was_missing)
         session_check(s, PyObject_CallMethod((PyObject *)s, "_on_missing_replicas", "O", text));
     Py_DECREF(text);

@@ -151,12 +151,27 @@ def test_the_grace_period_is_explained(form, caplog):
     async def main(client):
         protect_locks(client, replicas=0, grace=600)
         form.admin.flushall()
-        for lock in form.Lock(client, "job"), form.Semaphore(client, "api", 2):
+        family = form.RLock(client, "reentrant"), form.MultiLock(client, ["a", "b"])
+        for lock in form.Lock(client, "job"), form.Semaphore(client, "api", 2), *family:
             with pytest.raises(ResponseError, match="grace period") as raised:
                 await done(lock.acquire(blocking=False))
             assert 540 < float(re.search(r"([\d.]+) s left", str(raised.value))[1]) <= 600
         await aeventually(lambda: form.admin.keys() == [b"arl-term"])
         assert len(logged(caplog, "s left")) == 1
+
+    form.run(main)
+
+
+def test_the_grace_period_is_logged_behind_another_process(form, caplog):
+    async def main(client):
+        protect_locks(client, replicas=0, grace=600)
+        form.admin.set("job", "reserved")
+        lock = form.Lock(client, "job", blocking=False)
+        for in_grace_period in False, True:
+            for _ in range(3):  # each attempt follows the previous one's barrier
+                assert not await done(lock.acquire())
+            assert len(logged(caplog, "s left")) == in_grace_period
+            form.admin.delete("arl-term")
 
     form.run(main)
 
@@ -187,9 +202,31 @@ def test_a_user_token_is_refused(form):
         for lock, token in (form.Lock(client, "job"), "mine"), (Custom(client, "job"), None):
             with pytest.raises(TypeError, match="protect_locks.*token"):
                 await done(lock.acquire(token=token))
+        with pytest.raises(TypeError, match="protect_locks.*token"):
+            await done(form.Lock(client, "job").do_acquire("mine"))
         assert not form.admin.exists("job")
 
     form.run(main)
+
+
+def test_the_check_in_do_acquire_hides_no_base_class(primary):
+    class Refusing(redis.lock.Lock):
+        def do_acquire(self, token):
+            return False
+
+    class Combined(sync.Lock, Refusing):
+        pass
+
+    assert not Combined(primary.admin(), "job").acquire(blocking=False)
+
+
+def test_a_relay_of_a_protected_client_is_refused(run, primary):
+    async def main(client):
+        protect_locks(client, replicas=0)
+        with pytest.raises(TypeError, match="protect_locks.*relay"):
+            await Lock(Relay(client.execute_command), "job").acquire()
+
+    run(main, primary)
 
 
 def test_a_fallback_to_a_relay_is_refused(form, monkeypatch):
