@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from .._compat import clock
 from .._options import WaitLimit, WaitPolicy, lock_options
+from .._session.protection import protection_of
 from .._session.stats import Tally
 from .._transport.errors import names_of, with_message
 from .._transport.redis_py import errors_of
@@ -52,13 +53,13 @@ async def _request(broker: Broker, deadline: Deadline) -> KeyHold | Refusal:
     request = Request(blocking=deadline.wait.limit is not WaitLimit.ONE_ATTEMPT)
     try:
         await _wait_for_outcome(broker, request, deadline)
+        outcome = request.outcome or broker.error or Refusal.FULL
     except BaseException:
         if isinstance(request.outcome, KeyHold):
             request.outcome.abandon()
         raise
     finally:
         broker.withdraw(request)
-    outcome = request.outcome or broker.error or Refusal.FULL
     if isinstance(outcome, Exception):  # other callers may raise it too
         raise with_message(outcome, str(outcome)) from outcome.__cause__
     if outcome is Refusal.FULL:
@@ -87,10 +88,14 @@ async def _ask(broker: Broker, request: Request, deadline: Deadline) -> None:
         await request.answered.wait()
         return
     await clock.wait(request.answered, max(deadline.time_left(), MIN_REPLY_TIME))
-    if request.outcome is None and broker.error is None and broker.replied_at < asked_at:
+    if broker.error is None and broker.lacks_reply(request, asked_at):
         permits = broker.board.permits
+        protection = protection_of(permits.client)
+        replicas = (
+            ", or too few replicas for protect_locks() did" if protection and protection.replicas else ""
+        )
         raise errors_of(type(permits.client)).TimeoutError(
-            f"semaphore {permits.name!r}: the server did not answer in time"
+            f"semaphore {permits.name!r}: the server did not answer in time{replicas}"
         )
 
 

@@ -15,6 +15,7 @@ from .._core import _session_of
 from .._keys import BOARD_ROLES, permit_key, related_key
 from .._log import log, printable
 from .._options import LockOptions
+from .._session.protection import protection_of
 from .._session.session import Session
 from .._transport.clients import Client
 from .._transport.detect import effective_client, is_cluster, pool_for
@@ -105,6 +106,8 @@ class Board:
         self.permits, self._keys, self.bell_key = permits, keys, keys[0]
         self._session: Session | None = None
         self.claim_time = min(permits.options.timeout or MAX_CLAIM, MAX_CLAIM)
+        if protection := protection_of(permits.client):  # no lease, and so no claim, outlasts `grace`
+            self.claim_time = min(self.claim_time, protection.grace)
 
     @classmethod
     def of(cls, permits: Permits) -> Board | None:

@@ -12,6 +12,7 @@ from collections.abc import Hashable
 from .._compat import clock
 from .._compat.event_loop import running_loop, start_task
 from .._core import _fork_generation
+from .._session.protection import is_grant_postponed
 from .._transport.errors import is_transient, with_message
 from .._transport.redis_py import errors_of
 from .board import MAX_CLAIM, Board, Demand
@@ -39,16 +40,11 @@ def broker_of(board: Board) -> Broker:
 
 
 class Broker:
-    """Gets permits for the requests of one event loop. Its holds, callers and timer keep it alive.
-
-    Attributes:
-        error: The latest transient error, until a script succeeds.
-        replied_at: When a script last succeeded, by `clock.monotonic()`.
-    """
+    """Gets permits for the requests of one event loop. Its holds, callers and timer keep it alive."""
 
     def __init__(self, board: Board) -> None:
         self.board = board
-        self.error: Exception | None = None
+        self._error: Exception | None = None  # the latest transient one, until a script succeeds
         self._loop, self._generation = asyncio.get_running_loop(), _fork_generation()
         self._id = os.urandom(8).hex()
         self._requests, self._claims = Requests(), Claims(board.claim_time)
@@ -60,9 +56,19 @@ class Broker:
         self._probes = 0
         # By clock.monotonic():
         self._renew_at = self._poll_at = self._unanswered_since = math.inf
-        self._retry_at = self._probe_at = self.replied_at = -math.inf
+        self._retry_at = self._probe_at = self._probed_at = self._replied_at = -math.inf
 
     # ---- called by callers and holds ----
+
+    @property
+    def error(self) -> Exception | None:
+        """The transient error that keeps the requests from getting permits, if any."""
+        return self._error or self._search.error
+
+    def lacks_reply(self, request: Request, since: float) -> bool:
+        """Tell whether a request is unanswered because the script, or every attempt, has had no reply."""
+        silent = self._replied_at < since or (bool(self._search.attempts) and self._search.replied_at < since)
+        return silent and self._requests.needs_answer(request)
 
     def submit(self, request: Request) -> None:
         """Find a permit for a request, or answer that there is none at present."""
@@ -92,7 +98,7 @@ class Broker:
 
     async def flush(self) -> None:
         """See `Reporter`."""
-        if self._sender is not None and self.error is None and not self.board.is_suspended():
+        if self._sender is not None and self._error is None and not self.board.is_suspended():
             self._flushes.append(flushed := asyncio.Event())
             await clock.wait(flushed, CLEANUP_TIMEOUT)
 
@@ -109,7 +115,7 @@ class Broker:
 
     def attempt_failed(self, error: Exception, *, closed: bool) -> None:
         """See `Supervisor`."""
-        if closed or not is_transient(error):
+        if closed or not (is_transient(error) or is_grant_postponed(error)):
             self._finish_all(error if closed else Refusal.NO_BOARD)
         else:
             self._back_off(error, error)
@@ -202,9 +208,9 @@ class Broker:
             self._outcome_unknown(report)
             self._script_failed(error)
             return
-        self.error, self._unanswered_since, self._retry_at, self._probes = None, math.inf, -math.inf, 0
+        self._error, self._unanswered_since, self._retry_at, self._probes = None, math.inf, -math.inf, 0
         self._registered.queued -= min(len(reply.offers), queued)
-        self._poll_at = self.replied_at = clock.monotonic()
+        self._poll_at = self._replied_at = clock.monotonic()
         if search.session is not None and search.session.is_draining:
             self._fail_as_closed()
         for number in reply.offers:
@@ -215,6 +221,7 @@ class Broker:
             for request in asking & self._unanswered():
                 self._requests.turn_down(request, Refusal.FULL)
             if not search.attempts:
+                search.error = None
                 search.forget_misses()
 
     def _on_sender_done(self, sender: asyncio.Task[None]) -> None:
@@ -252,17 +259,17 @@ class Broker:
             self._drop_reports()
 
     def _back_off(self, error: Exception, outcome: Exception | Refusal) -> None:
-        self.error, self._retry_at = error, clock.monotonic() + BOARD_RETRY_DELAY
+        self._error, self._retry_at = error, clock.monotonic() + BOARD_RETRY_DELAY
         for request in self._unanswered():
             self._requests.turn_down(request, outcome)
 
     def _probe(self) -> None:
         """Guess while the script gets no reply. Perhaps only its connection or its node is unavailable."""
         search = self._search
-        self._probes += search.has_reply
-        search.has_reply = False
+        self._probes += search.replied_at > self._probed_at
+        self._probed_at = clock.monotonic()
         if self._probes > MAX_PROBES:
-            self.board.suspend(MAX_CLAIM, self.error or "there was no reply")
+            self.board.suspend(MAX_CLAIM, self._error or "there was no reply")
         elif not search.attempts:
             for _ in range(min(search.shortfall(), MAX_GUESSES)):
                 search.guess()

@@ -67,6 +67,10 @@ class Requests:
             self.blocking -= request.blocking
             self._unanswered.discard(request)
 
+    def needs_answer(self, request: Request) -> bool:
+        """Tell whether a request has neither an outcome nor been told to wait."""
+        return request in self._unanswered
+
     def unanswered(self, skip: int = 0) -> set[Request]:
         """Return those that need an answer, except among the `skip` oldest requests."""
         return self._unanswered.difference(itertools.islice(self._all, skip)) if self._unanswered else set()

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import weakref
 from typing import Protocol
 
+from .._compat import clock
 from .._compat.event_loop import jitter
 from .._core import Operation
 from .._options import ONE_ATTEMPT, WAIT_FOREVER, WaitPolicy
@@ -40,7 +42,8 @@ class Search:
     Attributes:
         attempts: The single attempts in progress, by number.
         session: That of the latest operation.
-        has_reply: The server has answered an attempt. The supervisor resets it.
+        error: Why the latest attempt failed. Until one is answered, only one at a time is needed.
+        replied_at: When the server last answered an attempt, by `clock.monotonic()`.
         board_is_full: The latest script said so. A guess could only take a permit that is offered to others.
     """
 
@@ -49,7 +52,8 @@ class Search:
         self._supervisor_ref = weakref.ref(supervisor)  # a cycle would keep the application's client alive
         self.attempts: dict[int, Operation[PermitHold | None]] = {}
         self.session: Session | None = None
-        self.has_reply = False
+        self.error: Exception | None = None
+        self.replied_at = -math.inf
         self._waits: dict[int, Operation[PermitHold | None]] = {}
         self._missed: set[int] = set()  # offered but in use, while no request was blocking
         self._misses = 0
@@ -62,8 +66,9 @@ class Search:
         return supervisor
 
     def shortfall(self) -> int:
-        """Return for how many requests no attempt is in progress."""
-        return max(len(self._requests) - len(self.attempts), 0)
+        """Return how many more attempts the requests need now."""
+        needed = len(self._requests) if self.error is None else min(len(self._requests), 1)
+        return max(needed - len(self.attempts), 0)
 
     def surplus(self) -> int:
         """Return how many more numbers to try at once, because the board's offers have been wrong."""
@@ -107,7 +112,7 @@ class Search:
         while self._missed and self._requests.blocking:
             self._start(self._missed.pop(), WAIT_FOREVER)
         if not self._requests:
-            self._misses = 0
+            self.error, self._misses = None, 0
             self.forget_misses()
             for operations in self.attempts, self._waits:
                 while operations:
@@ -138,6 +143,7 @@ class Search:
         except Exception as error:
             del operations[number]
             self._claims.give_back(number, UNKNOWN)
+            self.error, self._misses = error, 0
             self._supervisor.attempt_failed(error, closed=hold.closed)
         else:
             self.session = hold.session
@@ -146,7 +152,7 @@ class Search:
         self._supervisor.search_changed()
 
     def _on_reply(self, hold: PermitHold, *, waited: bool) -> None:
-        self.has_reply = True
+        self.error, self.replied_at = None, clock.monotonic()
         if hold.acquired:
             self._claims.acquired(hold.number, hold)
             self._requests.finish_oldest(hold)

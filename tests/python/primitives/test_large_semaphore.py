@@ -6,13 +6,15 @@ import gc
 import pytest
 import redis.asyncio
 from support.forms import done
+from support.protected import end_grace_period
 from support.proxied import proxy_before, via
 from support.servers import running_server
 from support.waiting import aeventually
 
-from aioredlock_c import LockLostError, Relay, Semaphore, aclose, stats, testing
-from aioredlock_c._primitives import permit_broker
+from aioredlock_c import LockLostError, Relay, Semaphore, aclose, protect_locks, stats, testing
+from aioredlock_c._primitives import any_permit, permit_broker
 from aioredlock_c._primitives.board import Board, Demand
+from aioredlock_c._primitives.permit_search import Search
 from aioredlock_c._session.session import Session
 
 LIMIT, HUGE = 20, 10**9
@@ -299,6 +301,46 @@ def test_permits_are_found_while_only_the_script_fails(run, any_server, key, mon
 
     async def main(client):
         await release(await fill(semaphore(client, key)))
+
+    run(main, any_server)
+
+
+@pytest.mark.parametrize(("replicas", "cause"), [(0, "grace period"), (1, "too few replicas")])
+def test_waiters_keep_the_board_while_grants_are_postponed(run, any_server, monkeypatch, replicas, cause):
+    monkeypatch.setattr(any_permit, "AnyOf", None)
+    monkeypatch.setattr(permit_broker, "MAX_PROBES", HUGE)
+
+    async def main(client):
+        protect_locks(client, replicas=replicas, grace=600)
+        api = semaphore(client, "api", HUGE)
+        waiters = [] if replicas else [asyncio.create_task(api.acquire()) for _ in range(30)]
+        with pytest.raises(redis.ResponseError, match=cause):
+            await api.acquire(0)
+        if waiters:
+            search = permit_broker.broker_of(Board.of(api._arl_permits("api")))._search
+            await aeventually(lambda: not search.attempts and search.shortfall() == 1)
+            end_grace_period(server)
+            await release(await asyncio.gather(*waiters))
+
+    with running_server(any_server.kind) as server:
+        run(main, server)
+
+
+def test_claims_are_renewed_within_a_short_grace():
+    client = redis.asyncio.Redis(port=1)
+    protect_locks(client, replicas=0, grace=1)
+    assert Board.of(semaphore(client, "api")._arl_permits("api")).claim_time == 1
+
+
+def test_an_unanswered_attempt_does_not_mean_full(run, any_server, key, monkeypatch):
+    async def main(client):
+        api = semaphore(client, key)
+        async with Semaphore(client, f"{key}:other", 1, lease=300):  # opens the session
+            monkeypatch.setattr(any_permit, "MIN_REPLY_TIME", 0)
+            monkeypatch.setattr(Search, "guess", lambda _: None)
+            monkeypatch.setattr(Search, "_step", lambda *_: None)
+            with pytest.raises(redis.TimeoutError):
+                await api.acquire(0.1)
 
     run(main, any_server)
 
