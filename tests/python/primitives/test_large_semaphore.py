@@ -32,6 +32,12 @@ async def release(permits):
     await asyncio.gather(*(permit.release() for permit in permits))
 
 
+async def until_all_claimed(server, key, limit=LIMIT):
+    """A guessed permit is reported later, and until then the board offers it to others."""
+    with server.admin() as admin:
+        await aeventually(lambda: admin.zcount(f"{key}:arl-board-{limit}", 1, "+inf") == limit)
+
+
 async def until_listening(server, key, processes=1, limit=LIMIT):
     with server.admin() as admin:
         await aeventually(
@@ -57,6 +63,7 @@ def test_commands_do_not_grow_with_the_limit(run, server, key):
     async def main(other):
         held = await fill(semaphore(other, key, 200))
         assert len({permit.name for permit in held}) == stats(other)["tries"] == 200
+        await until_all_claimed(server, key, 200)
         with proxy_before(server) as proxy:
             async with via(proxy) as client:
                 api = semaphore(client, key, 200)
@@ -109,6 +116,7 @@ def test_stats_count_each_call_once(form, key, limit):
 def test_processes_take_turns_and_tasks_keep_their_order(run, server, key):
     async def main(client):
         held, waiters = await fill(semaphore(client, key)), []
+        await until_all_claimed(server, key)
         async with via(server) as first, via(server) as second:
             for count, each in enumerate((first, second), 1):
                 waiters += [asyncio.create_task(semaphore(each, key).acquire()) for _ in range(2)]
@@ -129,6 +137,7 @@ def test_a_process_without_a_channel_fetches_its_offers(run, any_server, key, mo
     async def main(client):
         api = semaphore(client, key)
         held = await fill(api)
+        await until_all_claimed(any_server, key)
         async with via(any_server) as other:
             waiter = asyncio.create_task(semaphore(other, key).acquire())
             while not await client.llen(f"{key}:arl-line-{LIMIT}"):
