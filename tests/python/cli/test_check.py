@@ -231,6 +231,7 @@ def test_a_cluster(check, start, monkeypatch):
     monkeypatch.setattr(trials, "WAIT_ATTEMPTS", 1)
     call(replica, "CLUSTER REPLICATE", call(first, "CLUSTER MYID"))
     eventually(lambda: "state=online" in call(first, "INFO"), 30)
+    eventually(lambda: "master_link_status:up" in call(replica, "INFO"), 30)
     lacking = [each["node"] for each in check(replica.url).findings if "0 of 1 replicas" in each["message"]]
     assert f"{HOST}:{second.port}" in lacking
     assert not first.admin().keys() and not second.admin().keys()

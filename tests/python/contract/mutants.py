@@ -59,7 +59,7 @@ MUTANTS = [
         "_primitives/any_permit.py",
         "request.outcome.abandon()",
         "globals()[str(id(request))] = request.outcome",
-        "test_every_step.py::test_cancellation[once-contended-large_semaphore-tasks]",
+        "test_every_step.py::test_cancellation_as_a_permit_arrives",
         "left on the server",
     ),
     Mutant(

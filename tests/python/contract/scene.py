@@ -56,6 +56,9 @@ class Scene:
         if self.subject.limit > 1:
             semaphore = KINDS[self.subject.kind].create(third, self.name)
             self._spare_permits = [await semaphore.acquire(TIMEOUT) for _ in range(self.subject.limit - 1)]
+            if self.subject.kind == "large_semaphore":
+                # Until a guessed permit is reported, the board offers it, and the next caller queues for it.
+                await until(lambda: self._count_claims() >= len(self._spare_permits))
             self._spare_keys = self.keys()
             assert len(self._spare_keys) == self.subject.limit - 1
         return self
@@ -126,6 +129,13 @@ class Scene:
             or (":arl-queue" in key and admin.type(key) != "list")
         )
         return harmless and admin.pttl(key) != -1
+
+    def _count_claims(self):
+        return sum(
+            server.admin().zcount(board, 1, "+inf")
+            for server in self.servers
+            for board in server.admin().keys(f"*{self.name}*board-{self.subject.limit}")
+        )
 
     def counts(self, *names):
         counts = stats(self.client)

@@ -107,6 +107,23 @@ async def test_cancellation(scene, contended, repeated):
     await at_every_step(scene, contended, execute)
 
 
+@for_each([subject for subject in TASKS if subject.kind == "large_semaphore"], SteppingLoop.run)
+async def test_cancellation_as_a_permit_arrives(scene):
+    """The number of iterations before this moment varies between trials, so `test_cancellation` can miss it."""
+    rival = await scene.rival().entered()
+    waiter = scene.holder()
+    await scene.queued(waiter)
+
+    def hook():
+        return scene.counts("acquired") == (1,) and waiter.block.cancel()
+
+    with asyncio.get_running_loop().before_each_iteration(hook):
+        await rival.leave()
+        await asyncio.wait([waiter.block], timeout=TIMEOUT)
+    assert waiter.block.cancelled() and not waiter.has_entered
+    await scene.assert_free()
+
+
 @for_each(TASKS, SteppingLoop.run)
 @free_and_contended
 async def test_aclose(scene, contended):
@@ -209,7 +226,9 @@ async def test_signal_at_each_message(scene, contended, handled, discarded):
             if trial.is_due():
                 signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
                 await until(lambda: handled)
+                resumed.set()
 
+        resumed = asyncio.Event()
         handled.clear()
         discarded.clear()
         proxy.before_message = before_message
@@ -218,6 +237,8 @@ async def test_signal_at_each_message(scene, contended, handled, discarded):
             assert discarded or not any(handled), "the handler's exception was swallowed"
         proxy.before_message = None
         await finished(main_thread.start(lambda: None))  # runs a handler that is still pending
+        if trial.disturbed:
+            await until(resumed.is_set)  # the proxy must see `handled` before the next trial clears it
 
     async with SteppingProxy(scene.port) as proxy:
         scene.client = scene.new_client(port=proxy.port)

@@ -46,12 +46,13 @@ async def until_listening(server, key, processes=1, limit=LIMIT):
 
 
 @pytest.fixture
-def reports(monkeypatch):
-    """The claims of each script that is sent."""
+def reports(monkeypatch, key):
+    """The claims of each script for this key. Synchronous semaphores of earlier tests may still send theirs."""
     sent, update = [], Board.update
 
     def recording(self, process_id, claims, demand):
-        sent.append(claims)
+        if self.permits.name == key:
+            sent.append(claims)
         return update(self, process_id, claims, demand)
 
     monkeypatch.setattr(Board, "update", recording)
@@ -158,7 +159,7 @@ def test_every_end_of_a_hold_is_reported(run, any_server, key, reports, monkeypa
     async def main(client):
         api = semaphore(client, key)
         permit = await api.acquire()
-        await aeventually(lambda: reports)
+        await aeventually(lambda: any_server.admin().exists(f"{key}:arl-board-{LIMIT}"))
         if end == "release":
             api.release()
         elif end == "collected":
@@ -179,6 +180,7 @@ def test_every_end_of_a_hold_is_reported(run, any_server, key, reports, monkeypa
 def test_the_claim_on_an_offered_permit_is_renewed(run, any_server, key, reports, monkeypatch):
     async def main(client):
         held = await fill(semaphore(client, key))
+        await until_all_claimed(any_server, key)
         async with via(any_server) as other:
             api = semaphore(other, key)
             waiter = asyncio.create_task(api.acquire())

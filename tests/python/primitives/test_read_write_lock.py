@@ -256,6 +256,7 @@ def test_a_reader_on_a_blocked_loop_learns_that_the_set_was_deleted(run, any_ser
     run(main, any_server)
 
 
+@pytest.mark.wall_clock
 def test_a_waiting_writer_restores_its_deleted_key(run, any_server, key):
     async def main(client):
         async with client_of(any_server) as other:
