@@ -12,6 +12,7 @@ from support.waiting import aeventually, eventually
 
 from aioredlock_c import LockLostError, ReadWriteLock, Relay, RLock, aclose, protect_locks, stats
 from aioredlock_c._keys import READERS, related_key
+from aioredlock_c._primitives.reader_scripts import UPDATE_READERS
 
 pytestmark = pytest.mark.portable
 
@@ -187,6 +188,20 @@ def test_a_script_whose_reply_is_lost_can_be_repeated(run, any_server, key, kind
             async with side:
                 pass
         assert interceptor.kinds.count(kind) >= 2
+
+    run(main, any_server)
+
+
+@pytest.mark.mutual_exclusion
+def test_a_late_copy_of_enter_does_not_remove_the_reader(run, any_server, key):
+    async def main(client):
+        interceptor, readers = Interceptor(client), f"{key}:arl-readers"
+        async with ReadWriteLock(client, key, lease=60).read:
+            (reader,) = await client.smembers(readers)
+            interceptor.before["DRAIN"] = lambda: client.eval(
+                UPDATE_READERS.text, 2, key, readers, "ENTER", reader, "-"
+            )
+            assert await ReadWriteLock(interceptor.relay, key).write.acquire(False) is None
 
     run(main, any_server)
 
