@@ -73,6 +73,8 @@ print("with the GIL" if getattr(sys, "_is_gil_enabled", lambda: True)() else "wi
 @pytest.mark.mutual_exclusion
 def test_threads_share_locks(any_server: Server, key: str) -> None:
     free = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))
-    said = run_program(PROGRAM, any_server.host, any_server.port, key, 50 if free else 1, flags=())
+    said = run_program(
+        PROGRAM, any_server.host, any_server.port, key, 50 if free else 1, flags=(), timeout=200
+    )
     expected = "without the GIL\n" if free else "with the GIL\n"
     assert (said.returncode, said.stdout, said.stderr) == (0, expected, "")
