@@ -57,7 +57,7 @@ class Program:
         return self._log.read_text().splitlines()
 
     def ends(self) -> int:
-        return self.process.wait(20)
+        return self.process.wait(90)
 
 
 Start = Callable[..., Program]

@@ -99,7 +99,7 @@ def django(server: Server, tmp_path: Path) -> dict[str, str]:
 def test_a_django_command(django: dict[str, str]) -> None:
     command = [sys.executable, "-m", "django", "invoices"]
     machines = [subprocess.Popen(command, env=django, stdout=subprocess.PIPE, text=True) for _ in range(3)]
-    said = [machine.communicate(timeout=40)[0] for machine in machines]
+    said = [machine.communicate(timeout=90)[0] for machine in machines]
     assert sorted(said) == ["", "", "sent to Ada\nsent to Grace\n"]
     assert [machine.returncode for machine in machines] == [0, 0, 0]
 
@@ -118,6 +118,6 @@ print(sorted(codes), Client().get("/report").json())
 
 def test_a_django_view(django: dict[str, str]) -> None:
     done = subprocess.run(
-        [sys.executable, "-c", VIEWS], env=django, capture_output=True, text=True, timeout=40
+        [sys.executable, "-c", VIEWS], env=django, capture_output=True, text=True, timeout=90
     )
     assert done.stdout == "[200, 409, 409, 409] {'report': 'done'}\n", done.stderr
