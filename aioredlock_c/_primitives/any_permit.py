@@ -12,7 +12,7 @@ from .._transport.errors import names_of, with_message
 from .._transport.redis_py import errors_of
 from .any_of import AnyOf, Cursor
 from .board import MAX_WITHOUT_BOARD, Board, Permits
-from .deadline import MIN_REPLY_TIME, Deadline
+from .deadline import Deadline
 from .hold import KeyHold
 from .inner_hold import InnerHold
 from .mutex import Mutex
@@ -84,10 +84,10 @@ async def _ask(broker: Broker, request: Request, deadline: Deadline) -> None:
     """Submit the request and wait for the answer. Raises the client's TimeoutError if the server is unresponsive."""
     asked_at = clock.monotonic()
     broker.submit(request)
-    if deadline.wait.limit is not WaitLimit.TIMEOUT:
+    if (reply_timeout := deadline.reply_timeout()) is None:
         await request.answered.wait()
         return
-    await clock.wait(request.answered, max(deadline.time_left(), MIN_REPLY_TIME))
+    await clock.wait(request.answered, reply_timeout)
     if broker.error is None and broker.lacks_reply(request, asked_at):
         permits = broker.board.permits
         protection = protection_of(permits.client)

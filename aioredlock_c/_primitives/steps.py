@@ -197,7 +197,7 @@ class Steps:
 
     async def release_all(self) -> None:
         """Release every key, the newest first, and wait briefly for the server."""
-        holds = list(reversed(self._held))
+        holds = self.finish()
         self.release(holds)
         releases, self._releases = self._releases, Batch()
         with contextlib.suppress(asyncio.TimeoutError):

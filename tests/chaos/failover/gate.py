@@ -11,12 +11,12 @@ from support.looped import HOST, Looped
 
 TLS_HANDSHAKE = b"\x16"
 HANDSHAKE_INTERVAL = 0.02  # seconds
-GREETING_BYTES = 512
+HANDSHAKE_BYTES = 512
 EVERYBODY = b""
 
 
 def replica_at(port: int) -> bytes:
-    """Return the part of a greeting that identifies the replica which announces this port."""
+    """Return the part of a handshake that identifies the replica which announces this port."""
     return b"listening-port\r\n$%d\r\n%d\r\n" % (len(str(port)), port)
 
 
@@ -68,14 +68,14 @@ class Gate(Looped):
 
     async def _serve(self, peer: socket.socket) -> None:
         self.serves()
-        greeting = bytearray()
+        handshake = bytearray()
 
         async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             with suppress(OSError):
                 while (data := await reader.read(65536)) and not writer.is_closing():
                     if reader is from_peer:
-                        greeting.extend(data[: GREETING_BYTES - len(greeting)])
-                    if not any(each in greeting for each in self._dropped):
+                        handshake.extend(data[: HANDSHAKE_BYTES - len(handshake)])
+                    if not any(each in handshake for each in self._dropped):
                         writer.write(data)
             writer.transport.abort()
 

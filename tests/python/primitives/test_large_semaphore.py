@@ -12,7 +12,7 @@ from support.servers import running_server
 from support.waiting import aeventually
 
 from aioredlock_c import LockLostError, Relay, Semaphore, aclose, protect_locks, stats, testing
-from aioredlock_c._primitives import any_permit, permit_broker
+from aioredlock_c._primitives import any_permit, deadline, permit_broker
 from aioredlock_c._primitives.board import Board, Demand
 from aioredlock_c._primitives.permit_search import Search
 from aioredlock_c._session.session import Session
@@ -347,7 +347,7 @@ def test_an_unanswered_attempt_does_not_mean_full(run, any_server, key, monkeypa
     async def main(client):
         api = semaphore(client, key)
         async with Semaphore(client, f"{key}:other", 1, lease=300):  # opens the session
-            monkeypatch.setattr(any_permit, "MIN_REPLY_TIME", 0)
+            monkeypatch.setattr(deadline, "MIN_REPLY_TIME", 0)
             monkeypatch.setattr(Search, "guess", lambda _: None)
             monkeypatch.setattr(Search, "_step", lambda *_: None)
             with pytest.raises(redis.TimeoutError):
