@@ -2,6 +2,7 @@
 # wheels.sh PYTHON - builds a wheel from the source distribution in dist/ for each installed CPython, repairs it with
 # auditwheel, and tests it in a new environment, without a compiler, against a real server.
 # PYTHON must have auditwheel and a server. The additional arguments VERSION INTERPRETER select one CPython.
+# The variable VERSIONS selects several.
 set -eu
 
 tools=$(dirname "$1")
@@ -10,7 +11,8 @@ if [ $# = 1 ]; then
     rm -rf "$work"
     mkdir -p "$work/path"
     ln -s "$("$1" -c 'from aioredlock_c.demo import server_program; print(server_program())')" "$work/path/redis-server"
-    sh tools/pythons.sh | xargs -P "$(getconf _NPROCESSORS_ONLN)" -L 1 sh "$0" "$1"
+    # shellcheck disable=SC2086 # a list of versions
+    sh tools/pythons.sh ${VERSIONS:-} | xargs -P "$(getconf _NPROCESSORS_ONLN)" -L 1 sh "$0" "$1"
     mv "$work/repaired"/*.whl dist
     ls dist
     exit

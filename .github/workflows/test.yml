@@ -11,7 +11,7 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120 # .ci/run takes about an hour on two cores
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v7
         with:
@@ -32,7 +32,7 @@ jobs:
       - run: |
           sudo apt-get update
           sudo apt-get install -y clang gcc-mingw-w64-x86-64-win32 libcmocka-dev nutcracker redis-server
-      - run: .ci/run
+      - run: .ci/run ${{ github.event_name == 'push' && '--full' || '' }}
 
   # The main suite assumes Linux. These two jobs build the package with the system's compiler and run tests/platforms.
   macos:

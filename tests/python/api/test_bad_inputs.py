@@ -163,6 +163,7 @@ def table(kinds: dict[str, list[Kind]]) -> list[tuple[str, type[Exception], Any]
     ]
 
 
+@pytest.mark.slow
 def test_bad_arguments_of_the_constructor() -> None:
     """A refused __init__ leaves the object as it was, also where the bad argument comes last, after good ones."""
     lock = Redisson(CLIENT, key="kept", ex=7, carry="bag")

@@ -319,6 +319,7 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2], int(sys.argv[3])))
 
 
 # The smaller number is for the sanitizers, which count no blocks and take many times as long.
+@pytest.mark.slow
 @pytest.mark.parametrize("waiters", [1000, pytest.param(10_000, marks=pytest.mark.exact)])
 def test_thousands_of_cancelled_waiters_leave_nothing(any_server: Server, key: str, waiters: int) -> None:
     # Without -X dev, which logs each iteration that is slow: ten thousand tasks make some.

@@ -488,6 +488,7 @@ for _ in range(8):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_loops_and_interpreters_that_end_at_random_points(
     any_server: Server, key: str, loop_kind: str

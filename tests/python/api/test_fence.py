@@ -100,6 +100,7 @@ def bank(any_server: Server, tmp_path: Path) -> Bank:
     return Bank(any_server, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stop", [0, 1])
 @pytest.mark.mutual_exclusion
 def test_who_was_suspended_changes_nothing(bank: Bank, stop: int) -> None:
@@ -109,6 +110,7 @@ def test_who_was_suspended_changes_nothing(bank: Bank, stop: int) -> None:
     assert bank.balance == 105
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stop", [0, 1])
 @pytest.mark.mutual_exclusion
 def test_who_wakes_while_the_next_one_works_changes_nothing(bank: Bank, stop: int) -> None:
@@ -128,6 +130,7 @@ WELL_KNOWN = [
 ]
 
 
+@pytest.mark.slow
 def test_the_well_known_single_update_loses_a_deposit(any_server: Server, tmp_path: Path) -> None:
     """So these schedules find a recipe that is wrong."""
     bank = Bank(any_server, tmp_path, *WELL_KNOWN)

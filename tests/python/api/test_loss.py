@@ -60,6 +60,7 @@ def test_ensure_held_asks_for_time_that_is_left(run: Run, any_server: Server, ke
     run(main, any_server)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_more_than_two_thirds_of_ex_fails_between_renewals(run: Run, any_server: Server, key: str) -> None:
     """As the documentation says; less is certain at all times."""
@@ -409,6 +410,7 @@ while True:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_stopped_processes_wake_without_their_locks(any_server: Server, key: str) -> None:
     """SIGSTOP for 2 x ex: the first look after waking says not held, in each of ten processes."""

@@ -111,6 +111,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.exact
 @pytest.mark.parametrize(
     ("job", "rounds", "each"),

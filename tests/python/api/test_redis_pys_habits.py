@@ -351,6 +351,7 @@ def test_the_log_says_once_that_older_processes_write_other_keys(
 # ---- the end of a body ----
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_an_outage_at_the_end_of_the_body(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture

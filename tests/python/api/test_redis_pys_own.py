@@ -9,6 +9,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+import pytest
 from support.programs import environment
 from support.servers import Server
 
@@ -72,6 +73,7 @@ def fetch(name: str) -> str:
         return file.read().decode()
 
 
+@pytest.mark.slow
 def test_they_pass_with_our_lock(any_server: Server, tmp_path: Path) -> None:
     source = fetch("test_asyncio/test_lock.py")
     ours = source.replace("from redis.asyncio.lock import Lock\n", "from aioredlock_c import Lock\n")

@@ -300,6 +300,7 @@ ARGUMENTS = [
 ]
 
 
+@pytest.mark.slow
 @given(arguments=st.dictionaries(st.sampled_from(ARGUMENTS), RUBBISH))
 def test_rubbish_is_taken_or_refused_by_name(arguments: dict[str, Any]) -> None:
     try:

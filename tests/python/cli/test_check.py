@@ -103,6 +103,7 @@ def test_existing_keys_are_neither_read_nor_written(check, start):
     assert {key: admin.get(key) for key in admin.keys()} == data and admin.config_get() == settings
 
 
+@pytest.mark.slow
 def test_a_disconnect_leaves_no_key(check, start):
     server = start()
     with Proxy(HOST, server.port) as proxy:
@@ -198,6 +199,7 @@ def test_replicas(check, start, monkeypatch):
     assert check(primary.url).problems == {"replicas": "warning", "protection": "warning"}
 
 
+@pytest.mark.slow
 def test_a_cluster(check, start, monkeypatch):
     # The long node timeout keeps the cluster up when a node is stopped, or the machine is slow.
     options = "--cluster-enabled yes --cluster-node-timeout 600000 --repl-diskless-sync no".split()

@@ -336,6 +336,7 @@ def test_progress_on_a_terminal(cli: Cli, db: Any, monkeypatch: pytest.MonkeyPat
 # ---- proxies and clusters ----
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("nutcracker"), reason="twemproxy is not installed")
 def test_behind_twemproxy(cli: Cli, private: Server, db: Any, tmp_path: Path) -> None:
     port, config = free_port(), tmp_path / "proxy.yml"

@@ -24,6 +24,7 @@ def demo(*arguments: str) -> "subprocess.CompletedProcess[str]":
     return subprocess.run([*COMMAND, *arguments], capture_output=True, text=True, timeout=120)
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_counts_are_exact_and_both_locks_are_told(tmp_path: Path) -> None:
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
@@ -38,6 +39,7 @@ def test_counts_are_exact_and_both_locks_are_told(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [], "the server's folder is left"
 
 
+@pytest.mark.slow
 def test_on_a_server_of_the_users_nothing_is_left(any_server: Server) -> None:
     run = demo("--times", "1", "--url", any_server.url.replace("redis:", "valkey:"))
     assert run.returncode == 0, run.stderr
@@ -65,6 +67,7 @@ def test_a_server_that_is_not_there_is_one_line_without_the_password(url: str, s
     assert "sesame" not in run.stderr + run.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sent", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (signal.SIGHUP, 129)]
 )

@@ -222,6 +222,7 @@ class Machine(RuleBasedStateMachine):
             self.form.run(self.comparison.close())
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock  # the last attempt of a short wait has 250 ms for its reply
 @pytest.mark.filterwarnings("ignore:lock .* was garbage collected while it was held:ResourceWarning")
 def test_random_programs(form):

@@ -60,6 +60,7 @@ def test_documented_acl_permissions(server_kind):
         assert_nothing_denied(server)
 
 
+@pytest.mark.slow
 def test_cluster_with_documented_acl_permissions(any_server):
     if any_server.kind == "redis6":
         pytest.skip("queues on a cluster need Redis 7")

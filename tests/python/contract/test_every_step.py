@@ -247,6 +247,7 @@ async def test_signal_at_each_message(scene, contended, handled, discarded):
         await at_every_step(scene, contended, execute)
 
 
+@pytest.mark.slow
 @for_all_at_once
 @free_and_contended
 async def test_disconnect_at_each_message(scene, contended):

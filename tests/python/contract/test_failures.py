@@ -119,6 +119,7 @@ async def test_holder_survives_an_outage_within_its_lease(scene):
 
 
 @for_all_at_once
+@pytest.mark.slow
 @pytest.mark.wall_clock
 async def test_holder_gives_way_in_an_outage_beyond_its_lease(scene):
     errors = []

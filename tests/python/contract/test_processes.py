@@ -52,6 +52,7 @@ async def run_to_end(program, scene):
     await in_thread(run_clean, PROGRAM, command(program, [scene]))
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_exclusion_across_processes(store):
     async def main():
@@ -72,6 +73,7 @@ def test_exclusion_across_processes(store):
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_killed_holder_ends_with_its_lease(store):
     async def main():
@@ -87,6 +89,7 @@ def test_killed_holder_ends_with_its_lease(store):
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_killed_waiter_does_not_block_others(store):
     async def main():
@@ -99,6 +102,7 @@ def test_killed_waiter_does_not_block_others(store):
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_stopped_holder_is_replaced_and_knows_it_on_waking(store):
     async def main():
@@ -117,6 +121,7 @@ def test_stopped_holder_is_replaced_and_knows_it_on_waking(store):
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @for_each()
 async def test_fork_in_a_block(scene):
     await run_to_end("fork_in_block", scene)

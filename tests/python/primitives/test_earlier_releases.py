@@ -89,6 +89,7 @@ async def check_permits(peer, client, key):
         await peer("permit.release()")
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 @pytest.mark.parametrize("commit", selected_releases())
 def test_an_earlier_release_shares_keys_with_ours(run, any_server, key, tmp_path, commit):

@@ -184,6 +184,7 @@ asyncio.run(main(sys.argv[1], int(sys.argv[2]), sys.argv[3], int(sys.argv[4]), i
 """
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_four_processes_two_old_two_ours_count_exactly(any_server: Server, key: str) -> None:
     shares = [("old", 1, 15), ("old", 1, 15), ("ours", 1, 60), ("ours", 5, 30)]

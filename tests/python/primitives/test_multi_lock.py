@@ -5,10 +5,12 @@ import asyncio
 import pytest
 import redis
 from support.clients import client_of
+from support.contending import LONG, SHORT, outlast_a_lease, queued, take_turns
+from support.exclusion import assert_exclusive
 from support.forms import done
 from support.waiting import aeventually
 
-from aioredlock_c import LockLostError, MultiLock, Relay, aclose, stats
+from aioredlock_c import LockLostError, MultiLock, Relay, RLock, aclose, stats
 
 pytestmark = pytest.mark.portable
 
@@ -139,3 +141,70 @@ def test_silence_after_the_first_key_is_not_reported_as_busy(run, any_server, na
         await aclose(relay)
 
     run(main, any_server)
+
+
+# ---- situations from public bug reports against other libraries ----
+
+
+def numbered(key, count=3):
+    return [f"{key}-{number}" for number in range(count)]
+
+
+def test_two_clients_want_the_same_keys(aio, key):
+    """https://github.com/redisson/redisson/issues/467"""
+    aio.run(
+        lambda client: take_turns(
+            [MultiLock(each, numbered(key), lease=LONG) for each in (client, aio.client())]
+        )
+    )
+
+
+def test_many_contenders_do_not_deadlock(aio, key):
+    """https://github.com/redisson/redisson/issues/4050"""
+    a, b, c = numbered(key)
+    orders = [a, b], [b, c], [c, a], [c, b, a]
+    aio.run(
+        lambda _: take_turns([MultiLock(aio.client(), order, lease=LONG) for order in orders] * 3, rounds=2)
+    )
+
+
+def test_more_than_three_keys(aio, key):
+    """https://github.com/redisson/redisson/issues/631"""
+
+    async def main(client):
+        lock = MultiLock(client, numbered(key, 20), lease=LONG)
+        async with RLock(aio.client(), f"{key}-5"):
+            waiter = asyncio.create_task(lock.acquire())
+            await queued(aio, f"{key}-5")
+        hold = await waiter
+        assert aio.admin.exists(*lock.names) == 20
+        await hold.release()
+
+    aio.run(main)
+
+
+def test_a_timeout_of_zero_acquires_free_keys(form, key):
+    """https://github.com/redisson/redisson/issues/4033"""
+
+    async def main(client):
+        async with form.block(form.MultiLock(client, numbered(key), blocking_timeout=0)):
+            assert form.admin.exists(*numbered(key)) == 3
+
+    form.run(main)
+
+
+@pytest.mark.wall_clock
+def test_a_wait_longer_than_the_lease(aio, key):
+    """https://github.com/redisson/redisson/issues/624"""
+
+    async def main(client):
+        lock = MultiLock(client, numbered(key), lease=SHORT, blocking_timeout=30)
+        async with RLock(aio.client(), f"{key}-2"):
+            waiter = asyncio.create_task(lock.acquire())
+            await queued(aio, f"{key}-2")
+            await outlast_a_lease(aio, key)
+        hold = await waiter
+        assert_exclusive(aio.admin.exists(*numbered(key)) == 3 or not hold.is_locked())
+        await hold.release()
+
+    aio.run(main)

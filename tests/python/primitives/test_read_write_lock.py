@@ -2,11 +2,14 @@
 
 import asyncio
 import random
+import uuid
 
 import pytest
 import redis.exceptions
 from support.clients import client_of
 from support.commands import Interceptor, kind_of
+from support.contending import LONG, SHORT, is_free, outlast_a_lease, queued
+from support.exclusion import assert_exclusive
 from support.forms import done
 from support.waiting import aeventually, eventually
 
@@ -306,3 +309,92 @@ def test_a_protected_client_is_refused(form, key):
                 await done(call())
 
     form.run(main)
+
+
+# ---- situations from public bug reports against other libraries ----
+
+
+def test_waiting_readers_enter_together(aio, key):
+    """https://github.com/redisson/redisson/issues/1542 and https://github.com/aio-libs/aiorwlock/pull/60"""
+
+    async def main(client):
+        locks = [ReadWriteLock(aio.client(), key, lease=LONG) for _ in range(2)]
+        async with ReadWriteLock(client, key).write:
+            readers = asyncio.gather(*(lock.read.acquire() for lock in locks * 3))
+            await aeventually(lambda: aio.admin.llen(f"{key}:arl-turn:arl-queue") == 2)
+        for hold in await readers:
+            await hold.release()
+
+    aio.run(main)
+
+
+def test_an_inner_read_does_not_release_the_write_lock(form, key):
+    """https://github.com/redisson/redisson/issues/891"""
+
+    async def main(client):
+        lock = form.ReadWriteLock(client, key)
+        async with form.block(lock.write):
+            assert await is_free(lock.read)
+            assert not await is_free(form.ReadWriteLock(form.client(), key).read)
+
+    form.run(main)
+
+
+def test_reentry_does_not_shorten_the_lease(form, key):
+    """https://github.com/redisson/redisson/issues/1110"""
+
+    async def main(client):
+        outer, inner = (form.ReadWriteLock(client, key, lease=lease) for lease in (LONG, SHORT))
+        async with form.block(outer.write), form.block(inner.write):
+            assert form.admin.ttl(key) > LONG / 2
+
+    form.run(main)
+
+
+def test_a_writer_reads_while_another_writer_waits(aio, key):
+    """https://github.com/harlowja/fasteners/issues/86"""
+
+    async def main(client):
+        lock, other = (ReadWriteLock(each, key, lease=LONG) for each in (client, aio.client()))
+        async with lock.write:
+            waiter = asyncio.create_task(other.write.acquire())
+            await queued(aio, f"{key}:arl-turn")
+            async with lock.read:
+                assert not waiter.done()
+        await (await waiter).release()
+
+    aio.run(main)
+
+
+def test_a_cancelled_writer_lets_readers_in(aio, key):
+    """https://github.com/sgl-project/sglang/pull/31657"""
+
+    async def main(_):
+        first, second, third = (ReadWriteLock(aio.client(), key, lease=LONG) for _ in range(3))
+        async with first.read:
+            writer = asyncio.create_task(second.write.acquire())
+            await queued(aio, f"{key}:arl-readers:" + "?" * 32)
+            reader = asyncio.create_task(third.read.acquire())
+            await queued(aio, f"{key}:arl-turn")
+            writer.cancel()
+            await (await reader).release()
+
+    aio.run(main)
+
+
+@pytest.mark.wall_clock
+def test_live_readers_are_renewed_and_dead_ones_are_not(aio, key):
+    """https://github.com/redisson/redisson/issues/1604 and https://github.com/redisson/redisson/pull/7098"""
+
+    async def main(client):
+        lock, other = ReadWriteLock(client, key, lease=SHORT), ReadWriteLock(aio.client(), key)
+        holds = await asyncio.gather(*(lock.read.acquire() for _ in range(20)))
+        dead = uuid.uuid4()  # the keys that a killed reader leaves
+        aio.admin.set(f"{key}:arl-readers:{dead.hex}", str(dead), px=int(SHORT * 1000))
+        aio.admin.sadd(f"{key}:arl-readers", dead.hex)
+        await outlast_a_lease(aio, key)
+        assert_exclusive(not await is_free(other.write) or not any(hold.is_locked() for hold in holds))
+        await asyncio.gather(*(hold.release() for hold in holds))
+        assert await is_free(other.write)
+
+    aio.run(main)

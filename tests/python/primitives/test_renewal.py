@@ -34,6 +34,7 @@ async def check_held(server: Server, key: str, lock: Redisson, seconds: float) -
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_hold_of_several_times_ex_keeps_its_key_twice(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
@@ -138,6 +139,7 @@ def test_a_lock_that_is_taken_away_is_lost_within_a_renewal(
     assert {record.levelno for record in records} == {logging.WARNING}
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_scripts_flushed_during_a_hold_do_no_harm(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
@@ -153,6 +155,7 @@ def test_scripts_flushed_during_a_hold_do_no_harm(run: Run, server: Server, key:
     run(main, server)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_an_extension_outlasts_renewals_and_then_ex_counts_again(
     run: Run, any_server: Server, key: str
@@ -174,6 +177,7 @@ def test_an_extension_outlasts_renewals_and_then_ex_counts_again(
     run(main, any_server)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_many_leases_are_kept_over_one_connection(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:

@@ -1,6 +1,7 @@
 """Who may re-enter an RLock, and which hold a release ends."""
 
 import asyncio
+import contextlib
 import copy
 import gc
 import threading
@@ -9,8 +10,9 @@ from datetime import timedelta
 
 import pytest
 import redis
+from support.contending import LONG, is_free, take_turns
 from support.forms import done
-from support.waiting import aeventually, eventually
+from support.waiting import aeventually, eventually, iterations
 
 from aioredlock_c import LockError, LockLostError, RLock, stats, sync
 
@@ -187,3 +189,71 @@ def test_lease_is_a_renewed_timeout(form, key, kind):
             assert lock.timeout == 300 and lock._arl_options.renewed
 
     form.run(main)
+
+
+# ---- situations from public bug reports against other libraries ----
+
+
+def test_reentry_through_another_object(form, key):
+    """https://github.com/tox-dev/filelock/issues/282"""
+
+    async def main(client):
+        async with form.block(form.RLock(client, key)):
+            assert await is_free(form.RLock(client, key))
+            assert form.admin.exists(key)
+
+    form.run(main)
+
+
+def test_tasks_that_share_an_object_do_not_reenter(aio, key):
+    """https://github.com/rsalesc/rbx/issues/661, about filelock's AsyncFileLock"""
+    aio.run(lambda client: take_turns([RLock(client, key)] * 3))
+
+
+def test_release_by_another_thread_or_task(form, key):
+    """https://github.com/tox-dev/filelock/issues/230"""
+
+    async def main(client):
+        lock = form.RLock(client, key)
+        hold = await form.elsewhere(lock.acquire)
+        assert not await is_free(lock)
+        await done(hold.release())
+        assert await is_free(lock)
+
+    form.run(main)
+
+
+def test_reentry_does_not_overwrite_the_next_holder(form, key):
+    """https://github.com/redisson/redisson/issues/84"""
+
+    async def main(client):
+        lock = form.RLock(client, key, lease=LONG)
+        hold = await done(lock.acquire())
+        form.admin.set(key, "next holder")
+        await is_free(lock)  # sends no command, so the loss is still unknown
+        with pytest.raises(LockLostError):
+            await done(hold.fence())
+        for method in lock.acquire, lock.release:
+            with pytest.raises(LockLostError):
+                await done(method())
+        assert form.admin.getdel(key) == b"next holder"
+
+    form.run(main)
+
+
+def test_an_interrupted_acquire_leaves_no_renewed_key(aio, key):
+    """https://github.com/redisson/redisson/issues/7272"""
+
+    async def main(client):
+        lock, other = (RLock(each, key, lease=LONG) for each in (client, aio.client()))
+        for steps in range(15):
+            await take_turns([lock], rounds=1)
+            task = asyncio.create_task(lock.acquire())
+            await iterations(steps)
+            task.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await (await task).release()
+            async with other:
+                assert stats(client)["held_now"] == 0
+
+    aio.run(main)

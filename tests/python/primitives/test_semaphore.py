@@ -81,6 +81,7 @@ def output_of(workers: list[Any]) -> str:
     return "".join(text[: text.rfind("\n") + 1] for text in texts)
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_never_one_too_many(any_server: Server, key: str) -> None:
     """One process is killed, one is stopped for longer than its lease, all connections break."""

@@ -136,6 +136,7 @@ def test_a_taken_key_is_not_handed_off(run, server, key):
     run(main, server)
 
 
+@pytest.mark.slow
 def test_a_loss_is_reported_without_any_call(run, any_server, key):
     async def main(client):
         losses = []

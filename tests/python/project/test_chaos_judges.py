@@ -513,6 +513,7 @@ def test_a_request_in_hand_reaches_the_server_after_its_connection_ended() -> No
 
 
 # How many of the holds a stop meets between two looks is chance: the register need not see each of these.
+@pytest.mark.slow
 @pytest.mark.exact
 @pytest.mark.parametrize(
     ("cheat", "plan", "only", "caught_by", "let_pass_by"),

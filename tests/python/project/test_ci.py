@@ -71,6 +71,7 @@ def run_ci(folder, script, tests=""):
     return done.returncode, done.stdout.partition("=== summary")[2].splitlines()[1:]
 
 
+@pytest.mark.slow
 def test_the_summary_names_reruns_and_adds_up_the_stages(tmp_path):
     status, summary = run_ci(tmp_path, f"stage one {RUNNER}; skip_stage two why; stage three {RUNNER}")
     assert status == 0
@@ -81,6 +82,7 @@ def test_the_summary_names_reruns_and_adds_up_the_stages(tmp_path):
     ]
 
 
+@pytest.mark.slow
 def test_only_timing_failures_are_rerun_and_only_once(tmp_path):
     status, summary = run_ci(tmp_path, f"stage one {RUNNER} -n 1 --dist worksteal", FAILING)
     assert (status, summary[-1]) == (1, "2 passed, 9 failed, 1 skipped")
@@ -90,6 +92,7 @@ def test_only_timing_failures_are_rerun_and_only_once(tmp_path):
     assert "FAILED: test_it.py::test_unmarked (one)" in summary
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "tests"),
     [
@@ -122,6 +125,7 @@ def test_a_run_without_tests_fails(tmp_path):
     )
 
 
+@pytest.mark.slow
 def test_a_failure_leaves_nothing_on_the_servers_of_later_tests(tmp_path):
     shutil.copy(ROOT / "tests/python/conftest.py", tmp_path)
     tests = (

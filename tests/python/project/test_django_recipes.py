@@ -80,6 +80,7 @@ def output_of(programs, source, *arguments):
     return program.lines
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_command_runs_on_one_machine(programs):
     machines = [programs.python("-m", "django", "invoices", "--settings", "settings") for _ in range(2)]
@@ -107,6 +108,7 @@ print([client["name"] for client in admin.client_list() if client["name"]])
 """
 
 
+@pytest.mark.slow
 def test_view_excludes_other_threads_over_one_connection(programs):
     assert output_of(programs, VIEW) == [
         "409 ['shop:0:report']",
@@ -158,6 +160,7 @@ ATOMIC_REQUEST = ("@transaction.non_atomic_requests", "")
 NOT_DURABLE = ("durable=True", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mistakes", "expected"),
     [
@@ -176,5 +179,6 @@ def test_the_next_holder_reads_stale_data_unless_the_lock_encloses_the_commit(pr
     assert output_of(programs, WITHDRAW, source) == expected
 
 
+@pytest.mark.slow
 def test_a_lost_lock_rolls_the_transaction_back(programs):
     assert output_of(programs, WITHDRAW, PAYMENTS, "lose") == ["LockLostError", "committed 100"]

@@ -9,6 +9,7 @@ from support.recipes import RECIPES
 from support.servers import running_server
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "expected"),
     [

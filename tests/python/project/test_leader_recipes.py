@@ -48,6 +48,7 @@ def state(replica):
     return states[-1] if states else None
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_sigterm_ends_a_wait_and_hands_over_a_term(recipe, server, programs):
     """The lease outlasts the test, so only a release can make the successor the leader."""
@@ -71,6 +72,7 @@ def test_sigterm_ends_a_wait_and_hands_over_a_term(recipe, server, programs):
     assert not server.admin().exists("leader")
 
 
+@pytest.mark.slow
 def test_a_leader_steps_down_and_campaigns_again(recipe, server, programs):
     with proxy_before(server) as proxy:
         programs.url = proxy.url

@@ -23,6 +23,7 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return out / "model"
 
 
+@pytest.mark.slow
 def test_ten_thousand_steps_are_answered_alike(server: Server, model: Path) -> None:
     command = [str(model), server.host, str(server.port), "10000"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)

@@ -115,6 +115,7 @@ def test_a_subinterpreter_is_refused_in_one_line() -> None:
     assert "does not support loading in subinterpreters" in error.formatted
 
 
+@pytest.mark.slow
 def test_the_source_package_installs_without_a_network(tree: Path, tmp_path: Path) -> None:
     """This covers the system's hiredis; `make build` and the wheels cover the bundled one."""
     succeed(python("setup.py", "--quiet", "sdist", cwd=tree))
@@ -150,6 +151,7 @@ def files_in(root: Path, *folders: str) -> set[str]:
     }
 
 
+@pytest.mark.slow
 def test_the_source_package_has_all_that_make_needs(tree: Path) -> None:
     folders, files = (".ci", "benchmarks", "docs", "requirements", "tests"), ("Makefile", ".clang-format")
     for name in folders:
@@ -162,6 +164,7 @@ def test_the_source_package_has_all_that_make_needs(tree: Path) -> None:
     assert shipped >= {*files, *files_in(tree, *folders, "tools", "aioredlock_c")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compiles", [True, False])
 def test_pip_neither_picks_up_nor_leaves_stale_modules(tree: Path, tmp_path: Path, compiles: bool) -> None:
     for source in tree.rglob("*.c"):  # the extension does not matter here, and takes long to compile
@@ -193,6 +196,7 @@ def test_the_licence_of_hiredis_is_that_of_its_sources() -> None:
         assert ignored.stdout == b""
 
 
+@pytest.mark.slow
 def test_without_a_network_the_last_line_says_so_and_what_to_do(tree: Path) -> None:
     shutil.rmtree(tree / "vendor")
     nowhere = {"PIP_CONFIG_FILE": os.devnull, "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": ""}

@@ -53,6 +53,7 @@ def imported(name: str, server: Server) -> Iterator[Any]:
 # ---- FastAPI ----
 
 
+@pytest.mark.slow
 @needs_cancel
 def test_an_endpoint_answers_409_when_busy_and_503_when_the_lock_is_lost(server: Server) -> None:
     httpx = pytest.importorskip("httpx")
@@ -118,6 +119,7 @@ def test_the_errors_of_an_endpoint_are_its_own(server: Server) -> None:
 # ---- cache stampede, long job, scheduled job ----
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_a_missing_value_is_computed_once(programs: Programs) -> None:
     readers = [programs.recipe("cache.py") for _ in range(3)]
@@ -137,6 +139,7 @@ def test_each_process_takes_the_lock_of_a_missing_value_once(server: Server) -> 
         asyncio.run(main(module))
 
 
+@pytest.mark.slow
 @needs_cancel
 def test_a_long_job_stops_when_its_lock_is_lost(server: Server, programs: Programs) -> None:
     job = programs.recipe("long_job.py")
@@ -176,6 +179,7 @@ def test_a_cron_job_does_not_wait_forever(server: Server) -> None:
             asyncio.run(module.main())
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 @needs_cancel
 def test_a_cron_job_is_done_on_one_machine(programs: Programs) -> None:
@@ -184,6 +188,7 @@ def test_a_cron_job_is_done_on_one_machine(programs: Programs) -> None:
     assert [line for machine in machines for line in machine.lines] == ["working"]
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 @needs_cancel
 def test_a_cron_job_that_crashed_is_done_by_the_next_machine(server: Server, programs: Programs) -> None:

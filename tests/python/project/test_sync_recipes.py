@@ -42,6 +42,7 @@ celery_task.print = report
 """
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_celery_task(server, programs, tmp_path):
     """A soft time limit releases the lock. A hard one, or a killed process, leaves it to expire."""
@@ -97,6 +98,7 @@ exec(source)
 LOCK_ORDER = (RECIPES / "lock_order.py").read_text()
 
 
+@pytest.mark.slow
 def test_sorted_locks_do_not_deadlock(server, programs):
     first = programs.script(PAUSED, LOCK_ORDER, "30", "east", "west")
     eventually(lambda: first.lines, 30)
@@ -108,6 +110,7 @@ def test_sorted_locks_do_not_deadlock(server, programs):
     assert second.lines == ["acquired lock:east", "acquired lock:west", "moved stock from west to east"]
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_unsorted_locks_deadlock_until_one_wait_times_out(server, programs):
     unsorted = LOCK_ORDER.replace("sorted({source, target})", "(source, target)")

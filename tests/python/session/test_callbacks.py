@@ -14,6 +14,7 @@ from aioredlock_c._log import log
 from aioredlock_c._portal.thread import on_io_thread, submit
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", PATCHES)
 @pytest.mark.wall_clock
 def test_a_blocked_log_handler_delays_no_lock(any_server, key, library):
@@ -119,6 +120,7 @@ assert seen[:3] == [0, 1, 2] and seen[3].startswith("dropped 7 "), seen
     run_fresh(source, any_server, key)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 @pytest.mark.parametrize("library", ["threading", "gevent"])
 @pytest.mark.wall_clock

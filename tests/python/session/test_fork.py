@@ -100,6 +100,7 @@ all_well([forked(child) for _ in range(2)])
     assert any_server.admin().getdel(key) == str(2 * (2 + 2 * 10 + 10))
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_a_fork_beside_a_loop_that_holds_in_another_thread(
     any_server: Server, key: str, loop_kind: str

@@ -25,6 +25,7 @@ freeze = lambda: {module}.{call}
 """
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_synchronous_locks(any_server, key, freeze):
     source = """
@@ -43,6 +44,7 @@ check()
     run_fresh(source, any_server, key, before=freeze)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_asyncio_locks(any_server, key, freeze):
     source = """
@@ -78,6 +80,7 @@ with freeze():  # includes the shutdown of the loop
     run_fresh(source, any_server, key, before=freeze)
 
 
+@pytest.mark.slow
 def test_the_test_server_still_skips_time(any_server, key, freeze):
     source = """
 from aioredlock_c import testing

@@ -8,6 +8,7 @@ EARLY_HANDLER = "import atexit; atexit.register(lambda: at_exit())\n"
 SUCCESSOR_ID = "0000000000000001"  # a waiter with an odd connection ID needs no heartbeat
 
 
+@pytest.mark.slow
 @pytest.mark.portable
 @pytest.mark.parametrize("library", ["threading", "gevent"])
 @pytest.mark.wall_clock
@@ -32,6 +33,7 @@ waiter.start()
     assert not any_server.admin().exists(key, f"{key}-late")
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 @pytest.mark.parametrize(
     "other_lock", ["", 'Lock(client, key + "-timed", timeout=60).acquire()'], ids=["alone", "timed"]
@@ -58,6 +60,7 @@ with Lock(client, key):
     assert holder == "successor"
 
 
+@pytest.mark.slow
 @pytest.mark.portable
 def test_exit_is_silent_while_daemon_threads_work(any_server, key):
     source = """
@@ -112,6 +115,7 @@ os._exit(0)
     run_fresh(source, any_server, key)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", PATCHES)
 @pytest.mark.wall_clock
 def test_the_watchdog_covers_a_stalled_io_thread(any_server, key, library):
@@ -135,6 +139,7 @@ print(messages[0])
     assert message.startswith("synchronous locks were stalled") and "asyncio" not in message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
 def test_the_watchdogs_connections_leak_no_hubs(any_server, key, library):
     source = """

@@ -191,6 +191,7 @@ def test_a_name_that_is_gone_for_a_while_ends_nobody(
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("slow", ["names", "threads"])
 @pytest.mark.wall_clock
 def test_a_slow_way_back_costs_no_lease(
@@ -218,6 +219,7 @@ def test_a_slow_way_back_costs_no_lease(
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_slow_login_costs_no_lease(run: Run, key: str) -> None:
     async def main() -> None:

@@ -35,6 +35,7 @@ def own_server(any_server):
         yield server
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_burst_on_a_slow_link_keeps_connection_and_leases(run, any_server, key):
     async def work(client, number):
@@ -157,6 +158,7 @@ def test_blocking_timeout_limits_only_the_acquire(run, any_server, key, call):
         run(main)
 
 
+@pytest.mark.slow
 def test_a_release_in_an_outage_finishes_in_the_background(run, any_server, key, caplog):
     names, events = [f"{key}-{form}" for form in ("call", "block", "sync")], []
 
@@ -184,6 +186,7 @@ def test_a_release_in_an_outage_finishes_in_the_background(run, any_server, key,
     assert [event.outcome for event in events if event.phase == "hold"] == ["unconfirmed"] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_each_lock_reports_the_error_about_its_own_key(run, own_server):
     async def main(client):

@@ -311,6 +311,7 @@ def test_a_hundred_cuts_and_an_exact_count(run: Run, any_server: Server, proxy: 
 # ---- servers that come back ----
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kept", [True, False], ids=["with its data", "empty"])
 @pytest.mark.wall_clock
 def test_a_hold_over_a_restart_of_the_server(run: Run, any_server: Server, key: str, kept: bool) -> None:

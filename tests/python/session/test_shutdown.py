@@ -201,6 +201,7 @@ run(main())
     eventually(lambda: value_of(any_server, key) is None, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(
     sys.version_info < (3, 11),
     reason="before 3.11 an interrupt may strike in the midst of asyncio, which then forgets to wake a task",
@@ -373,6 +374,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 @pytest.mark.mutual_exclusion
 def test_forks_and_spawns_of_multiprocessing(

@@ -41,6 +41,7 @@ def sort(seconds: float) -> None:
         sorted(range(10_000, 0, -1), key=str)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block", [time.sleep, sort])
 @pytest.mark.wall_clock
 def test_a_body_that_blocks_the_loop_keeps_its_lock(
@@ -108,6 +109,7 @@ async def _leaves(lock: Redisson) -> None:
     pass
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_whatever_is_asked_first_after_a_stall_finds_the_lock_held(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
@@ -193,6 +195,7 @@ def with_a_provider(server: Server) -> Client:
     return make_client(server, credential_provider=Provider())
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_hundred_locks_are_kept_and_the_extra_connections_close(
     run: Run, any_server: Server, key: str
@@ -304,6 +307,7 @@ def test_a_loop_that_is_not_run_keeps_its_locks(any_server: Server, key: str) ->
         loop.close()
 
 
+@pytest.mark.slow
 def test_a_key_deleted_while_the_loop_is_blocked_is_lost(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -348,6 +352,7 @@ def test_two_loops_in_two_threads_one_is_blocked(any_server: Server, key: str) -
     assert results == {"True": True, "False": True}
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_cut_before_the_stall_does_not_cost_the_lock(run: Run, any_server: Server, key: str) -> None:
     async def main() -> None:

@@ -33,6 +33,7 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2], int(sys.argv[3])))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
 @pytest.mark.portable
 @pytest.mark.wall_clock
@@ -94,6 +95,7 @@ globals()[sys.argv[1]](int(sys.argv[2]), sys.argv[3])
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
 @pytest.mark.parametrize("where", ["body_in_a_thread", "fork_in_a_thread"])
 @pytest.mark.wall_clock
@@ -148,6 +150,7 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
 @pytest.mark.wall_clock
 def test_a_fork_past_pythons_hooks_is_noticed(any_server: Server, key: str) -> None:
@@ -180,6 +183,7 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2], sys.argv[3]))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_forks_and_ends_wait_for_no_name_that_is_looked_up(any_server: Server, key: str) -> None:
     """Neither another lock, nor a fork, nor the end of the program."""
@@ -213,6 +217,7 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_loops_in_many_threads_have_one_standby_thread(any_server: Server, key: str) -> None:
     source = """
 import asyncio, sys, threading
@@ -280,6 +285,7 @@ def test_a_program_ends_whatever_the_standby_thread_does(
     assert said == [] or how == "exit"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
 @pytest.mark.wall_clock
 def test_beside_greenlets_a_blocked_loop_keeps_its_lock(any_server: Server, key: str, library: str) -> None:

@@ -483,6 +483,7 @@ def test_a_dial_uses_the_clients_deadlines(run: Run, key: str) -> None:
     run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_dial_that_hangs_does_not_cost_a_short_lease(
     run: Run, any_server: Server, proxy: Proxy, key: str

@@ -156,6 +156,7 @@ def test_a_fork_in_the_body(client: redis.Redis, key: str) -> None:
         assert lock.owned()
 
 
+@pytest.mark.slow
 @FORKS_WITH_THREADS
 def test_forks_while_others_wait(client: redis.Redis, key: str) -> None:
     """From three threads at once, while two others lock."""
@@ -203,6 +204,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_prefork(any_server: Server, key: str, tmp_path: Path) -> None:
     (tmp_path / "prefork.py").write_text(PREFORK)

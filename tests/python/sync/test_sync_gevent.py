@@ -41,6 +41,7 @@ with Lock(client, key, timeout=3, renew=True) as lock:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("imported", ["before", "after"])
 @pytest.mark.mutual_exclusion
 def test_greenlets(any_server: Server, key: str, imported: str) -> None:

@@ -105,6 +105,7 @@ def test_subclasses(client: redis.Redis, key: str) -> None:
         assert lock.is_locked()  # ours, with renewal
 
 
+@pytest.mark.slow
 def test_by_token(client: redis.Redis, key: str) -> None:
     """One process acquires, another one releases."""
     assert Lock(client, key, timeout=5).acquire(token="mine")

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from api.test_redis_pys_own import CLOCK, NO_EXPIRY, RENEWED, fetch
 from support.programs import environment
 from support.servers import Server
@@ -41,6 +42,7 @@ def r(request):
 """
 
 
+@pytest.mark.slow
 def test_they_pass_with_our_lock(any_server: Server, tmp_path: Path) -> None:
     theirs = fetch("test_lock.py").replace("from .conftest import", "from conftest import")
     ours = theirs.replace("from redis.lock import Lock\n", "from aioredlock_c.sync import Lock\n")

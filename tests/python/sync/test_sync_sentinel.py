@@ -25,6 +25,7 @@ def watched() -> Iterator[Watched]:
         gc.collect()  # a client that outlives the sentinels would log warnings in later tests
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_held_lock_moves_in_a_failover(watched: Watched) -> None:
     client = Sentinel(watched.addresses, socket_timeout=1).master_for(NAME)

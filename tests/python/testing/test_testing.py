@@ -56,6 +56,7 @@ def at_once(seconds: float = 5.0) -> Iterator[None]:
     assert time.monotonic() - begin < seconds
 
 
+@pytest.mark.slow
 def test_the_examples_of_the_page(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "testing.rst").read_text()
     blocks = re.findall(r"\.\. code-block:: python\n\n((?:   .*\n|\n)+)", page)

@@ -129,6 +129,7 @@ async def meet_all(found: list[Bad], key: str) -> None:
             await asyncio.gather(*(meet(server, bad, name) for name in keys[first : first + TOGETHER]))
 
 
+@pytest.mark.slow
 @pytest.mark.exact
 @pytest.mark.parametrize("verb", list(SORTS))
 @pytest.mark.wall_clock

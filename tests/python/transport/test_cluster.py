@@ -181,6 +181,7 @@ asyncio.run(main())
 )
 
 
+@pytest.mark.slow
 def test_a_program_that_forks_and_ends_while_it_holds(cluster: Cluster) -> None:
     run_clean(PROGRAM, cluster.primaries[0].port)
     slot = call(cluster.primaries[0], "CLUSTER KEYSLOT", "ends")
@@ -322,6 +323,7 @@ def test_a_release_that_the_client_sends_twice_is_no_loss(run: Run, cluster: Clu
     run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_a_slot_that_moves_behind_nat(run: Run, cluster: Cluster, any_server: Server) -> None:
     """A node announces an address at which clients find another server. `address_remap` knows the right one."""
@@ -543,6 +545,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_slots_that_move_under_load(cluster: Cluster) -> None:
     """400 slots, under the locks of three processes: nobody sees an error or waits for long, and no two hold a lock."""

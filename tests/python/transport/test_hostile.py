@@ -78,6 +78,7 @@ DRIPS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.exact
 @pytest.mark.wall_clock
 def test_a_reply_that_comes_byte_by_byte_and_never_ends(run: Run, key: str) -> None:

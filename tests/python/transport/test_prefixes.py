@@ -304,6 +304,7 @@ def test_end_to_end_prefix_per_client_and_per_context(run, any_server, kind, key
     run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "shop:"], ids=["only traces", "prefixes"])
 def test_end_to_end_queue_and_renewal(run, any_server, key, prefix):
     async def main():

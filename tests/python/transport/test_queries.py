@@ -213,6 +213,7 @@ def test_no_slot_is_lost(any_server, program):
     run_clean(SETUP + program, any_server.port)
 
 
+@pytest.mark.slow
 def test_greenlets_do_not_exhaust_the_pool(any_server):
     if importlib.util.find_spec("gevent") is None:
         pytest.skip("needs gevent")

@@ -92,6 +92,7 @@ WAYS: dict[str, Callable[..., Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", list(WAYS))
 @pytest.mark.parametrize("said", [unknown, cut_short, in_capitals, later, nonsense, refused])
 @pytest.mark.parametrize(

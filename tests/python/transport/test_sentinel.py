@@ -198,6 +198,7 @@ def test_the_connections_close_when_the_client_is_gone(
     assert not caplog.records
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_planned_failover(watched: Watched) -> None:
     """The lease is confirmed by the new master, or lost where that one does not know it; what was released after the
@@ -243,6 +244,7 @@ def test_a_planned_failover(watched: Watched) -> None:
         asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_master_that_is_stopped_and_goes_on(watched: Watched) -> None:
     workers, former = Workers(watched), watched.master()
@@ -253,6 +255,7 @@ def test_a_master_that_is_stopped_and_goes_on(watched: Watched) -> None:
         check(workers.holds(), switches)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_crash_and_the_old_masters_return(watched: Watched) -> None:
     workers, former = Workers(watched), watched.master()
@@ -263,6 +266,7 @@ def test_a_crash_and_the_old_masters_return(watched: Watched) -> None:
         check(workers.holds(), switches)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_blocked_loop_during_a_failover(watched: Watched) -> None:
     """The standby thread goes to the new master too."""

@@ -127,6 +127,7 @@ else:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.portable
 @each_library
 @pytest.mark.wall_clock

@@ -130,6 +130,7 @@ async def hand_off(port, kind, names):
 # ---- waiting ----
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("proxy", VARIANTS, indirect=True)
 @pytest.mark.parametrize("kind", [CLUSTER_CLIENTS[0], PLAIN_CLIENTS[0]])
 @pytest.mark.usefixtures("channels_on_first_shard")
@@ -198,6 +199,7 @@ with getattr(redis, kind)(host="127.0.0.1", port=int(port)) as client:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_processes_with_different_clients_exclude_each_other(proxy, names):
     programs = [
@@ -375,6 +377,7 @@ def test_shards_that_are_down_are_not_overlooked(cluster, proxy, names):
 # ---- the command line ----
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("proxy", ["three ranges"], indirect=True)
 def test_who_and_release(proxy, names, capsys):
     def run(*arguments):

@@ -108,6 +108,7 @@ def test_the_client_and_the_loop_are_unchanged(run: Run, at: Endpoints, kind: Ki
     run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.exact
 @each_kind()
 def test_reconnects_leave_resources_flat(at: Endpoints, kind: Kind, key: str) -> None:

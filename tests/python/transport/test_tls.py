@@ -233,6 +233,7 @@ with proxy:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("held", ["idle", "held", "silent"])
 @pytest.mark.wall_clock
 def test_the_end_of_the_loop_leaves_nothing_open(
@@ -244,6 +245,7 @@ def test_the_end_of_the_loop_leaves_nothing_open(
     assert value_of(any_server, key) is None
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_blocked_loop_keeps_its_lock(run: Run, any_server: Server, secure: Secure, key: str) -> None:
     async def main() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/troubleshooting.rst").read_text()
 TREES = [ast.parse(path.read_text()) for path in [ROOT / "setup.py", *(ROOT / "aioredlock_c").rglob("*.py")]]
 # The terms of the page's definition lists.

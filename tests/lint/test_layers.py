@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[2]
 SRC = ROOT / "src"
 FILES = sorted([*SRC.rglob("*.c"), *SRC.rglob("*.h")])
 
@@ -166,13 +166,13 @@ def test_a_static_variable_would_be_found() -> None:
         assert variables(definition), definition
 
 
-def test_the_docs_list_each_file() -> None:
+def test_the_docs_list_each_c_file_and_each_part_of_the_package() -> None:
     architecture, core = ((ROOT / "docs" / name).read_text() for name in ("architecture.rst", "core.rst"))
     missing = [
         str(path)
-        for path in [*FILES, *PACKAGE.rglob("*.py")]
+        for path in [*FILES, *PACKAGE.glob("*.py"), *(path.parent for path in PACKAGE.glob("*/__init__.py"))]
         if path.name != "__init__.py"
-        and not re.search(rf"``{path.stem}(\.[ch])?``", core if path.match("core/*") else architecture)
+        and not re.search(rf"``{path.stem}(\.[ch]|/)?``", core if path.match("core/*") else architecture)
     ]
     assert missing == []
 

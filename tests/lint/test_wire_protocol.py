@@ -9,7 +9,7 @@ from pathlib import Path
 
 from aioredlock_c._transport.queries import Script
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/wire-protocol.rst").read_text()
 WORDS = set(re.findall(r"[\w-]+", PAGE))
 # The folders whose modules talk to a server on behalf of locks.

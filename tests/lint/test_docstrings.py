@@ -14,7 +14,7 @@ import pytest
 import aioredlock_c
 from aioredlock_c import base, demo, exceptions, holders, sync, testing
 
-DOCS = Path(__file__).resolve().parents[3] / "docs"
+DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGES = ("api-asyncio", "api-sync", "api-testing", "exceptions")
 MODULES = (aioredlock_c, sync, testing, exceptions, holders, base, demo)
 

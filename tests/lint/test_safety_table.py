@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 SCRIPT = ROOT / "tools/check_safety.py"
 
 spec = importlib.util.spec_from_file_location("check_safety", SCRIPT)

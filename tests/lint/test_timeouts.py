@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/constants.rst").read_text()
 SOURCES: dict[str, str] = defaultdict(str)  # by file name, which several folders may have
 for path in [*(ROOT / "src").rglob("*.[ch]"), *(ROOT / "aioredlock_c").rglob("*.py")]:
