@@ -58,7 +58,9 @@ class Reentrant(ReentrantBase[Hold], SharedByTasks[HoldGroup, Hold]):
             ValueError: `blocking_timeout` is negative.
             RedisError: The server returned an error, or was unavailable until the wait ended.
         """
-        return await self._arl_acquire(self._arl_wait(blocking, blocking_timeout), None)
+        return await self._arl_acquire(
+            self._arl_wait(blocking, blocking_timeout), self._arl_scope(), in_block=False
+        )
 
     async def release(self) -> None:
         """Release the current task's most recent acquisition through this object.

@@ -8,23 +8,27 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 from collections.abc import Awaitable, Callable
+from types import FrameType
 from typing import TYPE_CHECKING, Literal, NoReturn, SupportsIndex, TypeAlias, TypeVar
 
 from .. import _arguments, _core
 from .._arguments import Seconds
 from .._compat.event_loop import require_loop
+from .._compat.frames import Scope, scope_of
 from .._compat.introspection import CoroutineMethod
 from .._events import observe
 from .._options import LockOptions, RedissonOptions, WaitPolicy
 from .._primitives.hold import KeyHold
 from .._primitives.on_lost import BlockCanceller, LoopCallback
+from .._primitives.owners import task_lineage
 from .._transport.clients import Client
 from .._transport.prefixes import may_rewrite_keys, resolve_key
 from .._transport.queries import Query, key_exists, key_value, send
 from ..exceptions import LockLostError
 from ..owner import owner_in
-from . import holding
+from . import holding, ownership
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -98,6 +102,8 @@ class BaseLock(_core.Lock):
     _arl_redis: Client
     _arl_options: LockOptions | RedissonOptions
     _arl_on_lost: OnLost[Self]
+    _arl_newest: KeyHold
+    _arl_earlier: dict[KeyHold, None]  # an ordered set; deleted while it would be empty
     _arl_binary_name: bytes | None = None  # if the name was given as bytes
 
     if TYPE_CHECKING:
@@ -215,16 +221,19 @@ class BaseLock(_core.Lock):
         if on_lost is not None or may_rewrite_keys(redis):
             self._arl_customized = True
 
-    async def _arl_acquire(self: Self, wait: WaitPolicy, *, in_block: bool) -> bool:
+    async def _arl_acquire(
+        self: Self, wait: WaitPolicy, scope: Scope, *, cancellable: bool, in_block: bool = False
+    ) -> bool:
         client, name, options = self._arl_redis, self._arl_name, self._arl_options
-        check_cancellable(self._arl_on_lost, self._arl_key, in_block=in_block)
+        check_cancellable(self._arl_on_lost, self._arl_key, in_block=cancellable)
         observation = observe(self, client, self._arl_key, threaded=False)
         try:
             server_key = name
             if self._arl_customized and may_rewrite_keys(client):
                 server_key, wait = await resolve(client, self._arl_binary_name or name, wait)
             pending = KeyHold(client, name, server_key, options, asyncio.current_task(require_loop()))
-            hold = await self._arl_acquire_hold(pending, wait)
+            pending.scope = scope
+            hold = await self._arl_acquire_hold(pending, wait, in_block)
         except BaseException as error:
             if observation is not None:
                 observation.wait_failed(error)
@@ -235,8 +244,15 @@ class BaseLock(_core.Lock):
             holding.report_wait(observation, hold)
         return hold is not None
 
-    def _arl_acquire_for_block(self) -> Awaitable[bool]:
-        return self._arl_acquire(self._arl_options.resolve_wait(), in_block=True)
+    def _arl_scope(self) -> Scope:
+        """Describe the code that calls, or awaits, the calling method."""
+        return self._arl_scope_of(sys._getframe(1).f_back)
+
+    def _arl_acquire_for_block(self, scope: Scope) -> Awaitable[bool]:
+        return self._arl_acquire(self._arl_options.resolve_wait(), scope, cancellable=True, in_block=True)
+
+    def _arl_holds(self) -> list[KeyHold]:
+        return [*getattr(self, "_arl_earlier", ()), self._arl_newest]
 
     def _arl_release_for_block(self, hold: KeyHold) -> Awaitable[None]:
         return release_hold(hold)
@@ -247,24 +263,56 @@ class BaseLock(_core.Lock):
         """Return whether a method that `async with` must call is replaced."""
         return False
 
+    def _arl_scope_of(self, frame: FrameType | None) -> Scope:
+        return scope_of(self, frame, threaded=False)
+
+    def _arl_supersede(self, new: KeyHold) -> None:
+        earlier = self._arl_earlier
+        for hold in ownership.supersede(list(earlier), new):
+            earlier.pop(hold, None)
+        if not earlier:
+            del self._arl_earlier
+
+    def _arl_hold_for_call(self) -> KeyHold:
+        holds = self._arl_holds()
+        return ownership.own_hold(holds, task_lineage()) or holds[-1]
+
+    def _arl_hold_for_exit(self) -> KeyHold:
+        holds = [hold for hold in self._arl_holds() if not hold.exiting]
+        return ownership.ended_by_exit(holds, self._arl_scope(), task_lineage()) or self._arl_hold
+
     async def _arl_enter(self) -> Self | None:
-        if not await self._arl_acquire_for_block():
+        scope, hold = self._arl_scope(), self._arl_hold
+        if holding.take_over_permit(hold):
+            if hold.remaining() == 0:
+                await release_hold(hold)  # raises
+        elif await self._arl_acquire_for_block(scope):
+            # An overridden acquire() may have waited for so long afterwards that another task has the newest.
+            hold = self._arl_newest
+            if hasattr(self, "_arl_earlier"):
+                hold = next(
+                    (each for each in reversed(self._arl_holds()) if each.caller in task_lineage()[:1]), hold
+                )
+        else:
             self._arl_enter_failed()
             return None
-        self._arl_hold.in_block = True
+        hold.in_block, hold.scope = True, scope
         return self
 
     def _arl_enter_failed(self) -> None:
         raise holding.not_acquired_error(self._arl_redis, self._arl_key, self._arl_options)
 
     async def _arl_exit(self, hold: KeyHold, raised: object) -> None:
+        hold.exiting = True
         cancelled_by_loss = isinstance(hold.on_lost, BlockCanceller) and hold.on_lost.withdraw(raised)
         try:
             await self._arl_release_for_block(hold)
         except Exception as error:
             holding.handle_exit_error(hold, self._arl_options, error, raised, cancelled_by_loss)
         finally:
-            hold.in_block = False  # only now, so that release() finds this hold and not a successor's
+            hold.in_block = hold.exiting = (
+                False  # only now, so that release() finds this hold and not a successor's
+            )
 
     def _arl_exit_failed(self, hold: KeyHold, error: Exception, raised: object) -> None:
         holding.handle_exit_error(hold, self._arl_options, error, raised)

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
+import sys
+from asyncio import sleep  # applications' tests replace asyncio.sleep
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TypeVar
 
-from .._compat.frames import Scope, caller_scope
+from .._compat.frames import Scope, scope_of
+from .._core import _acquirers, _add_acquirer
 from .._events import observe
 from .._options import WaitPolicy
-from .._primitives.owners import calling_task
+from .._primitives.deadline import MIN_WAIT
+from .._primitives.owners import Caller, calling_task
 from .._transport.prefixes import may_rewrite_keys
 from . import holding
 from .aio_base import OnLost, check_cancellable, resolve
-from .hold_table import Entry, HoldT
+from .hold_table import HoldT
+from .ownership import is_manual
 from .shared_base import SharedBase
 
 HandleT = TypeVar("HandleT", bound=AbstractAsyncContextManager[object])
@@ -37,7 +43,7 @@ class SharedByTasks(SharedBase[HoldT, HandleT]):
             RuntimeError: The wait would be a self-deadlock.
             RedisError: The server returned an error, or was unavailable until the wait ended.
         """
-        handle = await self._arl_acquire(self._arl_options.resolve_wait(), caller_scope(self, entering=True))
+        handle = await self._arl_acquire(self._arl_options.resolve_wait(), self._arl_scope(), in_block=True)
         if handle is None:
             raise self._arl_not_acquired_error()
         return handle
@@ -46,14 +52,32 @@ class SharedByTasks(SharedBase[HoldT, HandleT]):
         self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
     ) -> None:
         """Release what the block acquired. An exception from the block takes precedence over a release error."""
-        entries = self._arl_table.take_for_exit(calling_task(), caller_scope(self, entering=False))
-        if entries is None and exc_type is None:
+        entry = self._arl_table.take_for_exit((calling_task().ref, *_acquirers()), self._arl_scope())
+        if entry is not None:
+            await self._arl_handle(entry).__aexit__(exc_type, exc, traceback)
+        elif exc_type is None:
             raise self._arl_not_held_error()
-        if entries:
-            await self._arl_handle(self._arl_own_entry(entries)).__aexit__(exc_type, exc, traceback)
 
-    async def _arl_acquire(self, wait: WaitPolicy, scope: Scope | None) -> HandleT | None:
-        check_cancellable(self._arl_on_lost, self.name, in_block=scope is not None)
+    def _arl_scope(self) -> Scope:
+        """Describe the code that awaits the calling method."""
+        return scope_of(self, sys._getframe(1).f_back, threaded=False)
+
+    async def _arl_acquire(self, wait: WaitPolicy, scope: Scope, *, in_block: bool) -> HandleT | None:
+        check_cancellable(self._arl_on_lost, self.name, in_block=in_block)
+        caller = calling_task()
+        # A failure may need no I/O. A caller that retries at once must not keep the holder from running.
+        try:
+            handle = await self._arl_observed_acquire(caller, wait, scope, in_block)
+        except Exception:
+            await sleep(0)
+            raise
+        if handle is None and wait.timeout < MIN_WAIT:
+            await sleep(0)
+        return handle
+
+    async def _arl_observed_acquire(
+        self, caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
+    ) -> HandleT | None:
         observation = observe(self, self.redis, self.name, threaded=False)
         self._arl_acquiring += 1
         try:
@@ -62,7 +86,7 @@ class SharedByTasks(SharedBase[HoldT, HandleT]):
                 if not isinstance(name, str) or may_rewrite_keys(self.redis):
                     name, wait = await resolve(self.redis, name, wait)
                 server_keys.append(name)
-            entry = await self._arl_take(server_keys, calling_task(), scope, wait)
+            entry = await self._arl_take(server_keys, caller, wait, scope, in_block)
         except BaseException as error:
             if observation is not None:
                 observation.wait_failed(error)
@@ -70,20 +94,18 @@ class SharedByTasks(SharedBase[HoldT, HandleT]):
         finally:
             self._arl_acquiring -= 1
         handle = None if entry is None else self._arl_handle(entry)
+        if entry is not None and isinstance(caller.owner, asyncio.Task):
+            if in_block and is_manual(entry):
+                _add_acquirer(caller.ref)
+            elif not in_block and self._arl_options.renewed:
+                caller.holdings.warn_if_task_fails(caller.owner, entry.hold)
         if observation is not None:
             holding.report_wait(observation, None if entry is None else entry.hold)
         return handle
 
     def _arl_hold_to_release(self) -> HoldT:
         """Return the hold that `release()` ends. Raises LockError if there is none."""
-        entries = self._arl_table.take_for_release(calling_task())
-        if not entries:
+        entry = self._arl_table.take_for_release(calling_task().ref)
+        if entry is None:
             raise self._arl_not_held_error()
-        return self._arl_own_entry(entries).hold
-
-    def _arl_own_entry(self, entries: list[Entry[HoldT, HandleT]]) -> Entry[HoldT, HandleT]:
-        """Return the caller's entry, and release those of earlier exits that could not be matched until now."""
-        for earlier in entries[1:]:
-            earlier.hold.abandon()
-            holding.report_release(earlier.hold)
-        return entries[0]
+        return entry.hold

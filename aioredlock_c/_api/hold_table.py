@@ -3,45 +3,63 @@
 from __future__ import annotations
 
 import itertools
+import operator
 import weakref
-from collections.abc import Hashable, Iterable
-from dataclasses import dataclass
+from collections import deque
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from .._compat.frames import Scope
-from .._primitives.owners import Caller
+from .._primitives.hold import KeyHold
+from .._primitives.protocols import CallerRef
 from .holding import AnyHold
+from .ownership import ended_by_exit, is_manual
 
 HoldT = TypeVar("HoldT", bound=AnyHold)
 HandleT = TypeVar("HandleT")
+ItemT = TypeVar("ItemT")
 
-MAX_LOST_HOLDS = 1000  # kept for their release(); a program may also leave every permit to its timeout
+# Kept for their release() or exit. A program may also leave every permit to its timeout, or never call __exit__.
+MAX_ENDED_HOLDS = 1000
 
 
 @dataclass(eq=False)
 class Entry(Generic[HoldT, HandleT]):
-    """One hold that was handed out.
+    """One hold that was handed out; an `Acquisition`.
 
     Attributes:
-        scope: The caller of `__enter__`, or None for `acquire()`.
+        in_block: `__enter__` has made it, and not `acquire()`.
+        vacated: `release()` of the semaphore has taken the permit of this block.
         handle: The public object that the caller received.
         keep_alive: The same object, if it is needed later.
     """
 
     hold: HoldT
-    caller: Caller
-    scope: Scope | None
+    caller: CallerRef
+    scope: Scope
+    in_block: bool
+    vacated: bool = False
     handle: weakref.ref[HandleT] | None = None
     keep_alive: HandleT | None = None
+    number: int = field(default_factory=itertools.count().__next__)
+
+    @property
+    def open(self) -> bool:
+        """Whether it is not released yet. It may be lost."""
+        return self.hold.open and not self.vacated
+
+    def remaining(self) -> float:
+        """See `Hold`."""
+        return self.hold.remaining()
 
     def live_handle(self) -> HandleT | None:
         """Return the public object, unless the caller has discarded it."""
-        return None if self.handle is None else self.handle()
+        return self.keep_alive or (None if self.handle is None else self.handle())
 
     def index_keys(self) -> list[Hashable]:
         """Return the values by which the table finds it."""
-        identity = None if self.scope is None else self.scope.identity()
-        return [self.caller] if identity is None else [self.caller, identity]
+        return [self.caller, self.scope, (self.scope, self.caller)] if self.in_block else [self.caller]
 
 
 class HoldTable(Generic[HoldT, HandleT]):
@@ -51,13 +69,8 @@ class HoldTable(Generic[HoldT, HandleT]):
     """
 
     def __init__(self) -> None:
-        self._entries: dict[Entry[HoldT, HandleT], None] = {}  # an ordered set, oldest first
-        self._index: dict[
-            Hashable, dict[Entry[HoldT, HandleT], None]
-        ] = {}  # the same, by caller and by scope
-        self._unmatched_exits: list[
-            set[Entry[HoldT, HandleT]]
-        ] = []  # for each, the entries that it may belong to
+        self._entries: dict[int, Entry[HoldT, HandleT]] = {}  # by number, oldest first
+        self._index: dict[Hashable, dict[Entry[HoldT, HandleT], None]] = {}  # ordered sets, oldest first
         self._sweep_in = 0  # additions
 
     def add(self, entry: Entry[HoldT, HandleT]) -> None:
@@ -65,14 +78,19 @@ class HoldTable(Generic[HoldT, HandleT]):
         self._sweep_in -= 1
         if self._sweep_in <= 0:
             self._sweep()
-        self._entries[entry] = None
+        self._entries[entry.number] = entry
         for key in entry.index_keys():
             self._index.setdefault(key, {})[entry] = None
 
+    def set_handle(self, entry: Entry[HoldT, HandleT], handle: HandleT) -> None:
+        """Record the public object. Any thread."""
+        entry.handle = weakref.ref(handle)
+        if entry.in_block or entry.hold.on_lost is not None:
+            entry.keep_alive = handle
+
     def discard(self, entry: Entry[HoldT, HandleT]) -> None:
         """Forget an entry."""
-        if entry in self._entries:
-            del self._entries[entry]
+        if self._entries.pop(entry.number, None) is not None:
             for key in entry.index_keys():
                 del self._index[key][entry]
                 if not self._index[key]:
@@ -80,110 +98,130 @@ class HoldTable(Generic[HoldT, HandleT]):
 
     def _sweep(self) -> None:
         """Forget what was released through its handle. It runs so rarely that its cost per addition is constant."""
-        acquired = [each for each in self._entries.copy() if each.scope is None]
-        lost = [each for each in acquired if each.hold.open and each.hold.reason]
-        for each in [each for each in acquired if not each.hold.open] + lost[:-MAX_LOST_HOLDS]:
-            self.discard(each)
+        released, ended = [], []
+        for entry in list(self._entries.values()):
+            if not entry.in_block and not entry.open:
+                released.append(entry)
+            elif (entry.hold.reason or not entry.open) and is_manual(entry):
+                ended.append(entry)
+        for entry in released + ended[:-MAX_ENDED_HOLDS]:
+            self.discard(entry)
         self._sweep_in = len(self._entries) // 4
 
-    def _newest_first(self, key: Hashable) -> Iterable[Entry[HoldT, HandleT]]:
+    def _newest_first(self, key: Hashable) -> Iterator[Entry[HoldT, HandleT]]:
         return reversed(self._index.get(key, {}))
 
-    def take_for_release(self, caller: Caller) -> list[Entry[HoldT, HandleT]]:
-        """Return the entries that `release()` gives back, or [] if nothing is held."""
-        for entry in self._newest_first(caller):
-            if entry.hold.open:
-                return (
-                    self._take(entry) if entry.scope is None else [entry]
-                )  # a block's exit must still find it
-        return []
+    def take_for_release(self, caller: CallerRef) -> Entry[HoldT, HandleT] | None:
+        """Return the entry that `release()` gives back, or None if nothing is held."""
+        entry = next((each for each in self._newest_first(caller) if each.open), None)
+        if entry is not None and not entry.in_block:  # a block's exit must still find it
+            self.discard(entry)
+        return entry
 
-    def take_for_exit(self, caller: Caller, scope: Scope) -> list[Entry[HoldT, HandleT]] | None:
-        """Remove and return the entries that an exit gives back, or None if nothing is held.
+    def take_for_exit(self, callers: Sequence[CallerRef], scope: Scope) -> Entry[HoldT, HandleT] | None:
+        """Remove and return the entry that an exit gives back, or None if nothing is held."""
+        # The first three choices only spare `ended_by_exit` the entries that it would not prefer.
+        entry = next(self._newest_first((scope, callers[0])), None) or ended_by_exit(
+            list(self._index.get(scope, ()))
+            or list(filter(is_manual, self._index.get(callers[0], ())))
+            or list(self._entries.values()),
+            scope,
+            callers,
+        )
+        if entry is None:
+            return self.take_for_release(callers[0])
+        replacement = None if entry.open else self._take_replacement(entry)
+        self.discard(entry)
+        return replacement or entry
 
-        If the exit could belong to several entries, the result is empty. A later exit returns the entry as soon as it
-        is certain that its block has ended.
-        """
-        for entry in self._newest_first(scope.identity()):
-            if (
-                scope.frame_id is not None or entry.caller == caller
-            ):  # the `with` statements of one frame are nested
-                return self._take_block(entry)
-        candidates = list(self._newest_first(scope.identity()))
-        if not candidates:
-            own = list(self._newest_first(caller))
-            if found := [entry for entry in own if _is_manual(entry)] or [
-                entry for entry in own if _is_acquired(entry)
-            ]:
-                return self._take_block(found[0])
-            candidates = [entry for entry in self._entries.copy() if _is_manual(entry)]
-            if not candidates:  # a `with` statement, whose exit a wrapper function has hidden
-                found = [entry for entry in own if entry.scope]
-                return self._take_block(found[0]) if found else self.take_for_release(caller) or None
-        self._unmatched_exits.append(set(candidates))
-        return self._take_matched()
-
-    def _take_block(self, block: Entry[HoldT, HandleT]) -> list[Entry[HoldT, HandleT]]:
+    def _take_replacement(self, block: Entry[HoldT, HandleT]) -> Entry[HoldT, HandleT] | None:
         """If the block has released its hold and acquired another, its exit gives that one back."""
         newer = itertools.takewhile(lambda entry: entry is not block, self._newest_first(block.caller))
-        if not block.hold.open and (replacement := next(filter(_is_acquired, newer), None)):
-            self.discard(block)
-            block = replacement
-        return self._take(block)
-
-    def _take(self, entry: Entry[HoldT, HandleT]) -> list[Entry[HoldT, HandleT]]:
-        self.discard(entry)
-        return [entry, *self._take_matched()]
-
-    def _take_matched(self) -> list[Entry[HoldT, HandleT]]:
-        """If N exits can only belong to the same N entries, all of those blocks have ended."""
-        exits = self._unmatched_exits
-        for candidates in exits:
-            candidates.intersection_update(self._entries)
-        for candidates in exits:
-            if len(candidates) <= len(exits) and sum(other <= candidates for other in exits) >= len(
-                candidates
-            ):
-                self._unmatched_exits = [other for other in exits if not other <= candidates]
-                for entry in candidates:
-                    self.discard(entry)
-                return [*candidates, *self._take_matched()]
-        return []
+        entry = next((each for each in newer if each.open and not each.in_block), None)
+        if entry is not None:
+            self.discard(entry)
+        return entry
 
 
-class PermitTable(HoldTable[HoldT, HandleT]):
+class _Queue(Generic[ItemT]):
+    """Numbers of entries, some of which may be gone, in order of arrival. Any thread may append to `items`."""
+
+    def __init__(self, number_of: Callable[[ItemT], int]) -> None:
+        self.items: deque[ItemT] = deque()
+        self._number_of = number_of
+
+    def first(self, is_valid: Callable[[int], bool]) -> int | None:
+        """Return the first valid number, and drop those before it."""
+        while self.items and not is_valid(self._number_of(self.items[0])):
+            self.items.popleft()
+        return self._number_of(self.items[0]) if self.items else None
+
+    def sweep(self, is_valid: Callable[[int], bool]) -> None:
+        """Drop all invalid numbers."""
+        for _ in range(len(self.items)):
+            if is_valid(self._number_of(item := self.items.popleft())):
+                self.items.append(item)
+
+
+class PermitTable(HoldTable[KeyHold, HandleT]):
     """The table of a semaphore. As with the standard ones, any task or thread may release what `acquire()` took."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._acquired, self._lost = _Queue[int](int), _Queue[int](int)
+        self._discarded: _Queue[weakref.KeyedRef[int, HandleT]] = _Queue(operator.attrgetter("key"))
+
+    def add(self, entry: Entry[KeyHold, HandleT]) -> None:
+        """See `HoldTable`."""
+        super().add(entry)
+        if not entry.in_block:
+            number, lost = entry.number, self._lost.items  # a reference to the table would be a cycle
+            self._acquired.items.append(number)
+            entry.hold.add_loss_callback(lambda error: lost.append(number))
+
+    def set_handle(self, entry: Entry[KeyHold, HandleT], handle: HandleT) -> None:
+        """Also notice when the caller discards the permit."""
+        super().set_handle(entry, handle)
+        entry.hold.permit = weakref.ref(handle)
+        if not entry.in_block:  # a Python callback would swallow the exception of a signal handler
+            entry.handle = weakref.KeyedRef(handle, self._discarded.items.append, entry.number)
+
+    def _sweep(self) -> None:
+        super()._sweep()
+        for queue in self._acquired, self._lost, self._discarded:
+            queue.sweep(self._is_available)
+
+    def _is_available(self, number: int) -> bool:
+        """Tell whether `acquire()` has returned it, and it is neither released nor taken over by `with permit`."""
+        entry = self._entries.get(number)
+        return entry is not None and entry.open and not entry.in_block and not entry.hold.in_block
+
+    def _first(self, queue: _Queue[ItemT]) -> Entry[KeyHold, HandleT] | None:
+        number = queue.first(self._is_available)
+        return None if number is None else self._entries[number]
 
     def held_names(self) -> set[str]:
         """Return the names of the permits that are held now. Any thread."""
-        return {entry.hold.key for entry in list(self._entries.copy()) if entry.hold.remaining() > 0}
+        return {entry.hold.key for entry in self._entries.copy().values() if entry.remaining() > 0}
 
-    def take_for_release(self, caller: Caller) -> list[Entry[HoldT, HandleT]]:
+    def take_for_release(self, caller: CallerRef) -> Entry[KeyHold, HandleT] | None:
         """See `HoldTable`."""
-        for entry in self._newest_first(caller):
-            if _is_acquired(entry):
-                return self._take(entry)
-        acquired = [entry for entry in self._entries.copy() if _is_acquired(entry)]
-        candidates = (
-            # The caller may be the one that lost it. Releasing another permit would then exceed the limit.
-            [entry for entry in acquired if entry.hold.remaining() == 0]
-            # No caller can tell these apart.
-            or [entry for entry in acquired if entry.live_handle() is None]
-            or [entry for entry in self._newest_first(caller) if entry.hold.open]
-            or acquired
-        )
-        return self._take(candidates[0]) if candidates else []
+        entry = next((each for each in self._newest_first(caller) if self._is_available(each.number)), None)
+        if entry is None:
+            oldest = self._first(self._acquired)
+            entry = (
+                # The caller may be the one that lost it. Releasing another permit would then exceed the limit.
+                (oldest if oldest and oldest.remaining() == 0 else self._first(self._lost))
+                # No caller can tell these apart.
+                or self._first(self._discarded)
+                or next((each for each in self._newest_first(caller) if each.open), oldest)
+            )
+        if entry is not None and entry.in_block:
+            entry.vacated = True
+        elif entry is not None:
+            self.discard(entry)
+        return entry
 
-    def _take_block(self, block: Entry[HoldT, HandleT]) -> list[Entry[HoldT, HandleT]]:
-        """A permit that the block has acquired in addition is not the block's own."""
-        return self._take(block)
-
-
-def _is_acquired(entry: Entry[HoldT, HandleT]) -> bool:
-    """Tell whether `acquire()` has returned it, and it is not released yet."""
-    return entry.scope is None and entry.hold.open
-
-
-def _is_manual(entry: Entry[HoldT, HandleT]) -> bool:
-    """Tell whether it was entered by something other than a `with` statement."""
-    return entry.scope is not None and entry.scope.frame_id is None
+    def _take_replacement(self, block: Entry[KeyHold, HandleT]) -> Entry[KeyHold, HandleT] | None:
+        """After `permit.release()`, another permit that the block has acquired is not the block's own."""
+        return self.take_for_release(block.caller) if block.vacated else None

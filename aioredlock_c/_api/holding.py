@@ -68,6 +68,21 @@ def report_release(hold: AnyHold) -> None:
         hold.observation.hold_ended(hold.reason or ("released" if confirmed else "unconfirmed"))
 
 
+def take_over_permit(hold: KeyHold) -> bool:
+    """Return whether this is a semaphore's unreleased permit, which a `with` block uses instead of acquiring.
+
+    Raises:
+        RuntimeError: Another block has already taken it over.
+    """
+    if hold.permit is None or not hold.open:
+        return False
+    if hold.in_block:
+        raise RuntimeError(
+            f"permit {hold.key!r} is already in a `with` block. To get another permit, use the semaphore"
+        )
+    return True
+
+
 def ensure_held(hold: AnyHold, seconds: Seconds | None = None) -> None:
     """Implement `ensure_held()`."""
     required = 0.0 if seconds is None else _arguments.ttl("seconds", seconds)

@@ -193,6 +193,10 @@ class RedisPyInterface:
         arguments[argument] = value
         self._arl_set_arguments(arguments.pop("redis"), arguments.pop("name"), lock_options(**arguments))
 
+    def _arl_token(self) -> bytes | None:
+        """Return the caller's token. A thread that has never acquired has no `local.token`."""
+        return getattr(self.local, "token", None)
+
     def _arl_replaces(self, *names: str) -> bool:
         """Return whether a subclass, an assignment or a mock has replaced any of these members."""
         assigned, lock_class, originals = self.__dict__, type(self), self._arl_originals()
@@ -221,11 +225,6 @@ def encode_token(lock: RedisPyInterface, token: object) -> bytes:
     return bytes(source.get_encoder().encode(token))
 
 
-def current_token(lock: RedisPyInterface) -> bytes | None:
-    """Return `local.token`, which a thread that has never acquired does not have."""
-    return getattr(lock.local, "token", None)
-
-
 def hold_with(lock: RedisPyInterface, token: str | bytes | None) -> KeyHold | None:
     """Return the caller's unreleased hold if it has this token. It may be lost."""
     hold = lock._arl_hold
@@ -235,7 +234,7 @@ def hold_with(lock: RedisPyInterface, token: str | bytes | None) -> KeyHold | No
 
 
 def _required_token(lock: RedisPyInterface) -> bytes:
-    token = current_token(lock)
+    token = lock._arl_token()
     if token is None:
         raise lock_error(LockError, lock._arl_redis, lock._arl_name, NOT_HELD)
     return token
@@ -258,7 +257,7 @@ class Polling:
 
 async def owned(lock: RedisPyInterface, runner: Runner) -> bool:
     """Implement `owned()`."""
-    token = current_token(lock)
+    token = lock._arl_token()
     hold = hold_with(lock, token)
     client, name = lock._arl_redis, lock._arl_binary_name or lock._arl_name
     if hold is not None and (hold.redis is not client or hold.name != lock._arl_name):  # assigned since
@@ -352,7 +351,7 @@ async def change_ttl_by_script(
     lock: RedisPyInterface, runner: Runner, run_script: Callable[[], object]
 ) -> None:
     """Run code that changes the key's TTL, and make the lease follow: the key may now expire sooner."""
-    hold = hold_with(lock, current_token(lock))
+    hold = hold_with(lock, lock._arl_token())
     if hold is None:
         return await runner.complete(run_script())
     holding.ensure_held(hold)

@@ -8,6 +8,7 @@ from typing import NoReturn, SupportsIndex
 
 from .. import _arguments
 from .._arguments import LockName, Seconds
+from .._compat.frames import Scope
 from .._options import DEFAULT_STALL_LIMIT, DEFAULT_TTL, LockOptions, WaitPolicy, lock_options
 from .._primitives.all_of import acquire_all
 from .._primitives.hold import KeyHold
@@ -113,16 +114,16 @@ class ReentrantBase(SharedBase[HoldGroup, HandleT], _NotCopyable):
         return lock.acquire_read if self._arl_mode == "read" else lock.acquire_write
 
     async def _arl_new_hold(
-        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, *, in_block: bool
+        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
     ) -> HoldGroup | None:
         algorithm = self._arl_algorithm(server_keys)
-        group = HoldGroup(self.redis, self.name)
+        group = HoldGroup(self.redis, self.name, scope)
         if not await group.acquire(algorithm, caller, wait):
             return None
         for hold in group.holds:
             if len(hold.users) == 1:  # not re-entered
                 for part in hold.parts():
-                    part.in_block = in_block
+                    part.in_block, part.scope, part.caller = in_block, scope, caller.ref
                     self._arl_key_acquired(part)
         return group
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import SupportsIndex
 
 from .. import _arguments
+from .._compat.frames import Scope
 from .._keys import permit_key
 from .._options import LockOptions, WaitPolicy
 from .._primitives.any_of import Cursor
@@ -28,7 +29,7 @@ from .shared_base import SharedBase
 class SemaphoreBase(SharedBase[KeyHold, HandleT]):
     """One lock per permit, so every guarantee of a lock holds for each permit."""
 
-    _arl_table: PermitTable[KeyHold, HandleT]
+    _arl_table: PermitTable[HandleT]
 
     def __init__(self, redis: Client, name: str, limit: SupportsIndex, options: LockOptions) -> None:
         self.limit = _arguments.permit_count(limit)
@@ -47,12 +48,15 @@ class SemaphoreBase(SharedBase[KeyHold, HandleT]):
         return (self.name,)
 
     async def _arl_new_hold(
-        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, *, in_block: bool
+        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
     ) -> KeyHold | None:
         (server_name,) = server_keys
         permits: Primitive[KeyHold] = AnyPermit(self._arl_permits(server_name), self._arl_cursor)
         # Only a task's block is expected to end where it began, so only there can a second wait be a mistake.
-        return await permits.acquire(caller.owner if in_block and not self._arl_threaded else None, wait)
+        hold = await permits.acquire(caller.owner if in_block and not self._arl_threaded else None, wait)
+        if hold is not None:
+            hold.scope = scope
+        return hold
 
     def _arl_permits(self, server_name: str) -> Permits:
         return Permits(self.redis, self.name, server_name, self.limit, self._arl_options)

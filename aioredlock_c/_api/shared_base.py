@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Sequence
 from typing import ClassVar, Generic
 
@@ -30,13 +29,13 @@ class SharedBase(Generic[HoldT, HandleT]):
     _arl_table: HoldTable[HoldT, HandleT]
 
     async def _arl_take(
-        self, server_keys: Sequence[str], caller: Caller, scope: Scope | None, wait: WaitPolicy
+        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
     ) -> Entry[HoldT, HandleT] | None:
         """Acquire a hold and keep it."""
-        hold = await self._arl_new_hold(server_keys, caller, wait, in_block=scope is not None)
+        hold = await self._arl_new_hold(server_keys, caller, wait, scope, in_block)
         if hold is None:
             return None
-        entry: Entry[HoldT, HandleT] = Entry(hold, caller, scope)
+        entry: Entry[HoldT, HandleT] = Entry(hold, caller.ref, scope, in_block)
         self._arl_table.add(entry)
         return entry
 
@@ -45,9 +44,7 @@ class SharedBase(Generic[HoldT, HandleT]):
         handle = entry.live_handle()
         if handle is None:
             handle = self._arl_new_handle(entry.hold)
-            entry.handle = weakref.ref(handle)
-            if entry.scope is not None or entry.hold.on_lost is not None:
-                entry.keep_alive = handle
+            self._arl_table.set_handle(entry, handle)
         return handle
 
     # ---- provided by subclasses ----
@@ -57,7 +54,7 @@ class SharedBase(Generic[HoldT, HandleT]):
         raise NotImplementedError
 
     async def _arl_new_hold(
-        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, *, in_block: bool
+        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
     ) -> HoldT | None:
         """Run the algorithm. `server_keys` are the names with the client's key prefix."""
         raise NotImplementedError

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import contextlib
+import sys
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from .._compat.frames import Scope, caller_scope
+from .._compat.frames import Scope, scope_of
 from .._core import SignalGuard
 from .._events import observe
 from .._options import WaitPolicy
 from .._portal.call import Call, call
-from .._portal.thread import submit
-from .._primitives.owners import Caller, calling_thread
+from .._portal.thread import on_io_thread, submit
+from .._primitives.owners import Caller, begin_thread_acquire, calling_thread
 from .._transport.prefixes import may_rewrite_keys
-from ..exceptions import LockError
 from . import holding
 from .hold_table import Entry, HoldT
 from .shared_base import SharedBase
-from .sync_base import release_hold, resolve
+from .sync_base import resolve
 
 HandleT = TypeVar("HandleT", bound=SignalGuard)
 
@@ -27,13 +26,13 @@ class _Progress(Generic[HoldT, HandleT]):
 
     Attributes:
         call: The acquire on the I/O thread.
-        selected: The holds to release were taken out of the table. Set on the I/O thread.
-        entries: Those holds, or None if nothing was held.
+        selected: The hold to release was taken out of the table. Set on the I/O thread.
+        entry: That hold, or None if nothing was held.
     """
 
     call: Call[Entry[HoldT, HandleT] | None] | None = None
     selected = False
-    entries: list[Entry[HoldT, HandleT]] | None = None
+    entry: Entry[HoldT, HandleT] | None = None
 
 
 class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
@@ -50,16 +49,18 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
     # ---- called by SignalGuard ----
 
     def _arl_enter(self, progress: _Progress[HoldT, HandleT]) -> HandleT:
-        handle = self._arl_acquire(
-            progress, self._arl_options.resolve_wait(), caller_scope(self, entering=True)
-        )
+        handle = self._arl_acquire(progress, self._arl_options.resolve_wait(), in_block=True)
         if handle is None:
             raise self._arl_not_acquired_error()
         return handle
 
     def _arl_acquire(
-        self, progress: _Progress[HoldT, HandleT], wait: WaitPolicy, scope: Scope | None
+        self, progress: _Progress[HoldT, HandleT], wait: WaitPolicy, in_block: bool = False
     ) -> HandleT | None:
+        caller = calling_thread()
+        scope = begin_thread_acquire(
+            self, sys._getframe(1).f_back, caller
+        )  # beyond _arl_enter() or acquire()
         observation = observe(self, self.redis, self.name, threaded=True)
         try:
             server_keys = []
@@ -68,7 +69,7 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
                     name, wait = resolve(self.redis, name, wait)
                 server_keys.append(name)
             progress.call = Call()
-            entry = progress.call.run(self._arl_take, server_keys, calling_thread(), scope, wait)
+            entry = progress.call.run(self._arl_take, server_keys, caller, wait, scope, in_block)
         except BaseException as error:
             if observation is not None:
                 observation.wait_failed(error)
@@ -85,25 +86,25 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
         self._arl_handle(entry).release()
 
     def _arl_exit(self, progress: _Progress[HoldT, HandleT], raised: BaseException | None) -> None:
-        entry = self._arl_entry_to_release(progress, caller_scope(self, entering=False))
+        scope = self._arl_exit_scope()
+        if on_io_thread():  # the garbage collector is closing a generator, and this thread cannot wait
+            return submit(self._arl_abandon_selected, progress, calling_thread(), scope)
+        entry = self._arl_entry_to_release(progress, scope)
         if entry is not None:
             self._arl_handle(entry).__exit__(None, raised, None)
-        elif progress.entries is None and raised is None:
+        elif raised is None:
             raise self._arl_not_held_error()
+
+    def _arl_exit_scope(self) -> Scope:
+        return scope_of(self, sys._getframe(1).f_back, threaded=True)
 
     def _arl_entry_to_release(
         self, progress: _Progress[HoldT, HandleT], scope: Scope | None
     ) -> Entry[HoldT, HandleT] | None:
-        """Return the caller's entry, and release those of earlier exits that could not be matched until now."""
-
-        async def select(caller: Caller) -> list[Entry[HoldT, HandleT]]:
+        async def select(caller: Caller) -> Entry[HoldT, HandleT] | None:
             return self._arl_select(progress, caller, scope)
 
-        entries = call(select, calling_thread())
-        for earlier in entries[1:]:
-            with contextlib.suppress(LockError):  # it does not concern this caller
-                release_hold(earlier.hold)
-        return entries[0] if entries else None
+        return call(select, calling_thread())
 
     def _arl_recover_acquire(self, progress: _Progress[HoldT, HandleT]) -> None:
         if progress.call is not None:
@@ -113,24 +114,27 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
         submit(self._arl_abandon_selected, progress, calling_thread(), None)
 
     def _arl_recover_exit(self, progress: _Progress[HoldT, HandleT]) -> None:
-        submit(self._arl_abandon_selected, progress, calling_thread(), caller_scope(self, entering=False))
+        submit(self._arl_abandon_selected, progress, calling_thread(), self._arl_exit_scope())
 
     # ---- on the I/O thread ----
 
     def _arl_select(
         self, progress: _Progress[HoldT, HandleT], caller: Caller, scope: Scope | None
-    ) -> list[Entry[HoldT, HandleT]]:
+    ) -> Entry[HoldT, HandleT] | None:
+        """`scope` is that of an exit, or None for `release()`."""
         if not progress.selected:
             table, progress.selected = self._arl_table, True
-            progress.entries = (
-                table.take_for_release(caller) if scope is None else table.take_for_exit(caller, scope)
+            progress.entry = (
+                table.take_for_release(caller.ref)
+                if scope is None
+                else table.take_for_exit((caller.ref,), scope)
             )
-        return progress.entries or []
+        return progress.entry
 
     def _arl_abandon_selected(
         self, progress: _Progress[HoldT, HandleT], caller: Caller, scope: Scope | None
     ) -> None:
-        for entry in self._arl_select(progress, caller, scope):
+        if (entry := self._arl_select(progress, caller, scope)) is not None:
             entry.hold.abandon()
 
     def _arl_abandon(self, entry: Entry[HoldT, HandleT] | None) -> None:

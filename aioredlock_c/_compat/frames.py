@@ -1,72 +1,143 @@
-"""Match a call of `__exit__` to the call of `__enter__` that it belongs to.
+"""Find out from the call stack what carries an acquisition: a generator, an ExitStack, or just its caller.
 
-The context manager protocol passes nothing from one to the other, and the thread or task is not enough: generators
-interleave on one thread, and frameworks resume them on another. The calling frame tells them apart.
+The context manager protocol passes nothing from `__enter__` to `__exit__`, and the task or thread is not enough:
+generators interleave on one thread, and frameworks resume them on another. Frames are only identified, never kept,
+because a reference could keep alive the generator whose end would release the lock.
 """
 
 from __future__ import annotations
 
-import dis
+import inspect
 import sys
+from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack
-from dataclasses import dataclass
 from types import FrameType
+from typing import TypeAlias
 
-# Methods that enter or exit on behalf of their object: ExitStack's, and those of a wrapping context manager.
-_DELEGATING = {"enter_context", "enter_async_context", "__enter__", "__aenter__", "__exit__", "__aexit__"}
+from .introspection import CoroutineMethod
 
-# The instructions that begin a `with` statement, and those between them and the call. If a later CPython changes
-# them, the statement counts as a manual call: exits are then matched by owner.
-_WITH = {"SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"}
-_CALL = {
-    "CACHE",
-    "CALL",
-    "EXTENDED_ARG",
-    "GET_AWAITABLE",
-    "LOAD_COMMON_CONSTANT",
-    "LOAD_CONST",
-    "PUSH_NULL",
-    "SEND",
-    "YIELD_FROM",
-}
-_INSTRUCTION_BYTES = 2
+# Equal for the entry and the exit of one block: the id() of a generator's frame, of an ExitStack or another context
+# manager, or else of the calling function's code. It is a `Carrier` if the block may end outside its caller.
+Scope: TypeAlias = int
+_FrameId: TypeAlias = tuple[int, int]  # includes the code, because a later frame may get the same address
+Stack: TypeAlias = dict[_FrameId, int]  # the position of each running frame
+
+_ENTER = {"__enter__", "__aenter__"}
+_FILL_STACK = {"enter_context", "enter_async_context"}
+_DELEGATING = {*_ENTER, *_FILL_STACK, "__exit__", "__aexit__"}
+_COMPREHENSIONS = {"<genexpr>", "<listcomp>", "<dictcomp>", "<setcomp>"}
+_RESUMABLE = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR | inspect.CO_COROUTINE
 
 
-@dataclass(frozen=True, eq=False)
-class Scope:
-    """The caller of `__enter__` or `__exit__`. Both attributes are None for a manual call.
+class ThreadStack:
+    """A thread's stack at the start of its latest acquire, for the I/O thread to read."""
+
+    frames: Stack = {}
+
+
+class Carrier(int):
+    """The scope of an acquisition that a generator, a context manager or a call of `__enter__` by name has made.
 
     Attributes:
-        frame_id: Identifies the frame of a `with` statement, which lives until the statement ends.
-        delegate: Identifies the ExitStack or the wrapping context manager.
+        manual: The code names `__enter__`, so any code may call `__exit__`.
+        generators: The generators that have made it, directly or through `contextlib.contextmanager`.
+        may_move: One of them can be resumed or closed while the acquirer does something else.
+        statement: The frame that has entered the outermost `contextmanager`, and its position then.
+        thread: The acquirer's stack, if it is a thread.
     """
 
-    frame_id: int | None = None
-    delegate: object = None
-
-    def identity(self) -> tuple[int | None, int] | None:
-        """Return a value that is equal for the same caller, or None if the caller is unknown."""
-        return None if self.frame_id is None and self.delegate is None else (self.frame_id, id(self.delegate))
+    manual = may_move = False
+    generators: tuple[_FrameId, ...] = ()
+    statement: tuple[_FrameId, int] | None = None
+    thread: ThreadStack | None = None
 
 
-def caller_scope(manager: object, *, entering: bool) -> Scope:
-    """Describe the code that called, or awaits, the method of `manager` that calls this function."""
-    frame = sys._getframe(1).f_back
-    while frame is not None and frame.f_code.co_name in _DELEGATING and frame.f_code.co_argcount:
-        delegate = frame.f_locals.get(frame.f_code.co_varnames[0])
-        if isinstance(delegate, (ExitStack, AsyncExitStack)):
-            # pop_all() moves this deque to a new stack.
-            return Scope(delegate=getattr(delegate, "_exit_callbacks", delegate))
-        if delegate is not manager:  # otherwise it is a subclass's override
-            return Scope(delegate=delegate)
+def scope_of(manager: object, frame: FrameType | None, *, threaded: bool) -> Scope:
+    """Describe the frame that calls, or awaits, a method of a lock. src/python/lock.c has a shortcut."""
+    while frame is not None and _is_own_method(frame, manager):
         frame = frame.f_back
     if frame is None:
-        return Scope()
-    return Scope(id(frame)) if not entering or _begins_with_statement(frame) else Scope()
+        return 0
+    code = frame.f_code
+    manual = code.co_name not in _FILL_STACK and not _ENTER.isdisjoint(code.co_names)
+    if code.co_name in _DELEGATING and code.co_argcount:
+        delegate = _self_of(frame)
+        if isinstance(delegate, (ExitStack, AsyncExitStack)):
+            delegate = getattr(delegate, "_exit_callbacks", delegate)  # pop_all() moves it to a new stack
+        carrier = Carrier(id(delegate))
+    elif code.co_flags & (_RESUMABLE if threaded else inspect.CO_ASYNC_GENERATOR):
+        carrier = Carrier(id(frame))
+    elif manual:
+        carrier = Carrier(id(code))
+    else:
+        return id(code)
+    carrier.manual = manual
+    _find_generators(carrier, frame, inspect.CO_GENERATOR if threaded else inspect.CO_ASYNC_GENERATOR)
+    return carrier
 
 
-def _begins_with_statement(frame: FrameType) -> bool:
-    instructions, offset = frame.f_code.co_code, frame.f_lasti
-    while offset > 0 and dis.opname[instructions[offset]] in _CALL:
-        offset -= _INSTRUCTION_BYTES
-    return dis.opname[instructions[offset]] in _WITH
+def _is_own_method(frame: FrameType, manager: object) -> bool:
+    """Recognize a subclass's override, and the adapter through which an AsyncExitStack calls C."""
+    code = frame.f_code
+    if (code.co_name in _DELEGATING or code.co_name == "acquire") and code.co_argcount:
+        return _self_of(frame) is manager
+    return code is CoroutineMethod.__call__.__code__
+
+
+def _self_of(frame: FrameType) -> object:
+    return frame.f_locals.get(frame.f_code.co_varnames[0])
+
+
+def _find_generators(carrier: Carrier, start: FrameType, generator_flag: int) -> None:
+    """Follow the chain of context managers and generators outwards, up to the first ordinary function."""
+    is_entering = True  # as opposed to iterating over the previous frame
+    for frame in _callers(start):
+        code = frame.f_code
+        if code.co_name in _COMPREHENSIONS:
+            continue
+        if code.co_name in _ENTER or code.co_name in _FILL_STACK:
+            is_entering = True
+            carrier.may_move &= code.co_name in _ENTER  # an ExitStack stays with whoever fills it
+        elif code.co_flags & generator_flag:
+            if is_entering:
+                carrier.generators += (_identify(frame),)
+                carrier.may_move = True
+            is_entering = False
+        else:
+            if is_entering:
+                carrier.statement = _identify(frame), frame.f_lasti
+                carrier.may_move &= _ENTER.isdisjoint(code.co_names)  # so does a manual entry
+            return
+
+
+def _callers(frame: FrameType | None) -> Iterator[FrameType]:
+    while frame is not None:
+        yield frame
+        frame = frame.f_back
+
+
+def _identify(frame: FrameType) -> _FrameId:
+    return id(frame), id(frame.f_code)
+
+
+def current_stack() -> Stack:
+    """Return the frames that are running on this thread."""
+    return {_identify(frame): frame.f_lasti for frame in _callers(sys._getframe().f_back)}
+
+
+def generators_of(scope: Scope) -> tuple[_FrameId, ...]:
+    """Return the generators that have made an acquisition, as keys of a `Stack`."""
+    return scope.generators if isinstance(scope, Carrier) else ()
+
+
+def is_suspended(scope: Scope) -> bool:
+    """Tell whether an acquisition is in a suspended generator, rather than around its acquirer's latest acquire."""
+    if not isinstance(scope, Carrier) or not scope.may_move:
+        return False
+    stack = current_stack() if scope.thread is None else scope.thread.frames
+    if scope.statement is not None:
+        frame, position = scope.statement
+        # A `with` statement has moved on into its block. A thread pool is still at the call that runs each job.
+        if stack.get(frame, position) != position:
+            return False
+    return not any(generator in stack for generator in scope.generators)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
+from collections.abc import Callable
 from typing import TypeAlias
 
 from .. import _core
@@ -11,9 +12,11 @@ from .._log import log
 from .._session.session import Session
 from .._transport.clients import Client
 from .._transport.queries import key_value, send
+from .protocols import has_ended
 
 CONFIRM_DELAY = 0.02  # seconds; an acquire that succeeds sooner costs no extra command
 CONFIRM_RETRY_DELAY = 1.0  # seconds after an error
+GENERATOR_DELAY = 1.0  # seconds; a generator that is closed or resumed sooner causes no warning
 
 _NOT_REENTRANT = (
     "The lock is not reentrant: release it first, or use RLock with the same client in both places"
@@ -22,7 +25,7 @@ _NOT_REENTRANT = (
 Hold: TypeAlias = _core.Hold[Client, Session]
 
 
-def check_self_wait(waiting: Hold, held: Hold, *, unlimited: bool, same_lock: bool) -> None:
+def check_self_wait(waiting: Hold, held: Hold, *, unlimited: bool, same_lock: bool, suspended: bool) -> None:
     """Fail a wait that can never end, and log one that probably cannot succeed.
 
     Args:
@@ -30,10 +33,15 @@ def check_self_wait(waiting: Hold, held: Hold, *, unlimited: bool, same_lock: bo
         held: A hold of the same owner on a key of the same name, possibly on another server.
         unlimited: The wait has no timeout.
         same_lock: Both belong to one lock object.
+        suspended: `held` belongs to a suspended generator, which something else may resume or close.
 
     Raises:
         RuntimeError: The deadlock is certain without asking the server.
     """
+    if waiting.thread is not None and has_ended(held.caller):
+        return  # this thread has only got the ID of the one that entered the block
+    if suspended and (waiting.thread is None or held.in_block):
+        return _Confirmation(waiting, held, _log_wait_for_generator).schedule(GENERATOR_DELAY)
     if waiting.thread is None:
         # Any task can release what acquire() took through another object, and a timeout ends the hold.
         fatal = unlimited and (held.in_block or (same_lock and held.options.renewed))
@@ -42,7 +50,7 @@ def check_self_wait(waiting: Hold, held: Hold, *, unlimited: bool, same_lock: bo
     else:
         return  # threads commonly wait for the expiry of a lock that they never release
     if held.session is not waiting.session or not held.options.renewed:
-        _Confirmation(waiting, held, fatal).schedule(CONFIRM_DELAY)
+        _Confirmation(waiting, held, _fail if fatal else _log_futile_wait).schedule(CONFIRM_DELAY)
     elif fatal:
         raise _deadlock_error(waiting)
     else:
@@ -52,8 +60,8 @@ def check_self_wait(waiting: Hold, held: Hold, *, unlimited: bool, same_lock: bo
 class _Confirmation:
     """Asks the server first: a second client may use another one, and a key with a timeout may have been deleted."""
 
-    def __init__(self, waiting: Hold, held: Hold, fatal: bool) -> None:
-        self._waiting, self._held, self._fatal = weakref.ref(waiting), weakref.ref(held), fatal
+    def __init__(self, waiting: Hold, held: Hold, react: Callable[[Hold], None]) -> None:
+        self._waiting, self._held, self._react = weakref.ref(waiting), weakref.ref(held), react
 
     def schedule(self, delay: float) -> None:
         asyncio.get_running_loop().call_later(delay, self._send)
@@ -73,17 +81,22 @@ class _Confirmation:
             return self.schedule(CONFIRM_RETRY_DELAY)
         waiting, held = self._waiting(), self._held()
         if waiting and held and waiting.waiting and held.remaining() > 0 and task.result() == held.value:
-            if self._fatal:
-                waiting.fail_acquire(_deadlock_error(waiting))
-            else:
-                _log_futile_wait(waiting)
+            self._react(waiting)
+
+
+def _fail(waiting: Hold) -> None:
+    waiting.fail_acquire(_deadlock_error(waiting))
+
+
+def _kind_of(waiting: Hold) -> str:
+    return "task" if waiting.thread is None else "thread"
 
 
 def _deadlock_error(waiting: Hold) -> RuntimeError:
-    holder = "task" if waiting.thread is None else "thread"
     return RuntimeError(
-        f"lock {waiting.key!r} is already held by the current {holder}, which would wait forever (deadlock). "
-        f"{_NOT_REENTRANT}"
+        f"lock {waiting.key!r} is already held by the current {_kind_of(waiting)}, which would wait forever "
+        f"(deadlock). {_NOT_REENTRANT}. If another {_kind_of(waiting)} is going to end the block, as with an ExitStack "
+        "that you hand over, use acquire() and release() instead"
     )
 
 
@@ -92,4 +105,13 @@ def _log_futile_wait(waiting: Hold) -> None:
         "lock %r is already held by the current task, which is waiting for it again. %s",
         waiting.key,
         _NOT_REENTRANT,
+    )
+
+
+def _log_wait_for_generator(waiting: Hold) -> None:
+    log.warning(
+        "lock %r is already held by the current %s, which is waiting for it again. A suspended generator has the "
+        "lock: the wait succeeds only if something else resumes or closes that generator",
+        waiting.key,
+        _kind_of(waiting),
     )

@@ -10,6 +10,7 @@ import warnings
 from typing import NoReturn, TypeAlias
 
 from .. import _core
+from .._compat.frames import is_suspended
 from .._events import Observation
 from .._log import log, printable
 from .._session.session import Session, session_of
@@ -56,12 +57,13 @@ class KeyHold(_core.Hold[Client, Session]):
         on_lost: The loss callback for the lock's `on_lost` argument. Without one, a loss is logged.
         observation: The timing for `watch_locks`.
         keeps_token: This timed hold has ended, with its event loop or by `do_release`, but `local.token` remains.
+        exiting: An exit is ending its block, so no other exit may choose it.
     """
 
     on_lost: LossCallback | None = None
     observation: Observation | None = None
     release_outcome = ReleaseOutcome.RELEASED
-    keeps_token = False
+    keeps_token = exiting = False
     _loss_callbacks: list[LossCallback] | None = None
 
     @property
@@ -73,6 +75,10 @@ class KeyHold(_core.Hold[Client, Session]):
     def uuid(self) -> str:
         """The token: the key's value without the owner label."""
         return self.value.partition(b":")[0].decode()
+
+    def is_suspended(self) -> bool:
+        """Tell whether only suspended generators rely on it. Ask on behalf of its owner, during an acquire."""
+        return is_suspended(self.scope)
 
     # ---- losses ----
 
@@ -150,7 +156,7 @@ class KeyHold(_core.Hold[Client, Session]):
         return session
 
     def _on_self_wait(self, held: KeyHold, unlimited: bool, same_lock: bool) -> None:
-        check_self_wait(self, held, unlimited=unlimited, same_lock=same_lock)
+        check_self_wait(self, held, unlimited=unlimited, same_lock=same_lock, suspended=held.is_suspended())
 
     def _on_acquire_failed(self, session: Session, cause: str, error: Failure) -> NoReturn:
         raise session.error_of(self.key, cause, error)

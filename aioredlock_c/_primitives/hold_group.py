@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
 from .._compat.event_loop import running_loop
+from .._compat.frames import Scope
 from .._events import Observation
 from .._log import log
 from .._options import WaitPolicy
@@ -14,7 +15,7 @@ from .._session.stats import Tally
 from .._transport.clients import Client
 from ..exceptions import LockError, LockLostError, Reason, lock_error
 from .hold import NOT_HELD, ReleaseOutcome
-from .inner_hold import InnerHold
+from .inner_hold import InnerHold, KeyUser
 from .operation import Batch
 from .owners import Caller
 from .protocols import LossCallback
@@ -37,9 +38,11 @@ class HoldGroup:
     release_outcome = ReleaseOutcome.RELEASED
     acquired = open = reported = release_failed = False
 
-    def __init__(self, client: Client, key: str) -> None:
-        self.redis, self.key = client, key
+    def __init__(self, client: Client, key: str, scope: Scope) -> None:
+        self.redis, self.key, self.scope = client, key, scope
         self.holds: list[InnerHold] = []
+        # Its entry in the users of each. The garbage collector clears these before a generator's clean-up releases.
+        self._references: list[weakref.ref[KeyUser]] = []
         self._lost: InnerHold | None = None
         self._loss_callbacks: list[LossCallback] = []
         self._tally = Tally(client)
@@ -62,7 +65,8 @@ class HoldGroup:
 
     def add(self, hold: InnerHold) -> None:
         """Become a user of a key."""
-        hold.users.add(weakref.ref(self, hold.users.discard))
+        self._references.append(weakref.ref(self, hold.users.discard))
+        hold.users.add(self._references[-1])
         self.holds.append(hold)
 
     def remaining(self) -> float:
@@ -166,6 +170,6 @@ class HoldGroup:
         """Stop using the keys. Return those without another user, the last first, so that a waiter finds all free."""
         self._tally.end("released" if self.open and self.remaining() > 0 else None)
         holds, self.holds, self.open = self.holds, [], False
-        for hold in holds:
-            hold.users.discard(weakref.ref(self))
+        for hold in reversed(holds):
+            hold.users.discard(self._references.pop())
         return [hold for hold in reversed(holds) if not hold.users]

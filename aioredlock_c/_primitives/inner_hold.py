@@ -6,6 +6,7 @@ import asyncio
 import weakref
 from typing import TYPE_CHECKING, Protocol
 
+from .._compat.frames import Scope, is_suspended
 from .._session.session import Session
 from .hold import Failure, KeyHold
 from .mutex import Mutex
@@ -20,6 +21,8 @@ CLEANUP_TIMEOUT = 1.0  # seconds to wait for a command whose failure does not co
 
 class KeyUser(Protocol):
     """An acquisition that relies on an `InnerHold`."""
+
+    scope: Scope
 
     def key_ended(self, hold: InnerHold) -> None:
         """Handle the end of the lease without a release."""
@@ -41,6 +44,11 @@ class InnerHold(KeyHold):
         hold.internal_wait = hold.internal_hold = True
         hold.users = set()
         return hold
+
+    def is_suspended(self) -> bool:
+        """See `KeyHold`. Every level of re-entry counts."""
+        scopes = [user.scope for reference in self.users.copy() if (user := reference()) is not None]
+        return all(map(is_suspended, scopes or [self.scope]))
 
     def log_loss(self) -> None:
         """Leave the logging to the users."""

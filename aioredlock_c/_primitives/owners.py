@@ -1,29 +1,50 @@
-"""Identify the calling task or thread, and remember which keys it may re-enter."""
+"""Identify the calling task or thread, and remember what it holds."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
 import weakref
-from typing import Literal, NamedTuple, TypeAlias
+from types import FrameType
+from typing import Literal, NamedTuple, Protocol, TypeAlias
 
-from .._compat.event_loop import require_loop
-from .._core import _fork_generation
+from .._compat.event_loop import require_loop, running_loop
+from .._compat.frames import Carrier, Scope, ThreadStack, current_stack, scope_of
+from .._core import _acquirers, _fork_generation
+from .._log import log
 from .._transport.detect import effective_client
 from .._transport.redis_py import pool_or_client
 from .inner_hold import InnerHold
 from .mutex import Mutex
-from .protocols import Owner, ThreadId
+from .protocols import CallerRef, Owner, ThreadId
 
 Mode: TypeAlias = Literal["exclusive", "read", "write"]
 _KeyId: TypeAlias = tuple[int, int, str, Mode]
 
 
-class Holdings:
-    """The reentrant holds of one task or thread. Use it only on the event loop that serves that owner."""
+class _Named(Protocol):
+    """A hold, as far as a warning needs it."""
 
+    @property
+    def key(self) -> str: ...
+    def remaining(self) -> float: ...
+
+
+class Holdings:
+    """What one task or thread holds. Call the methods only on the event loop that serves that owner.
+
+    Attributes:
+        ref: See `Caller`. It is kept here, or the garbage collector would clear it with a generator's lock.
+        stack: The thread's stack, for as long as one of its generators has an acquisition.
+    """
+
+    stack: weakref.ref[ThreadStack] | None = None
+    _watched: weakref.WeakSet[_Named] | None = None
     # Weak, so that a forgotten lock is still released when it is collected.
     _holds: weakref.WeakValueDictionary[_KeyId, InnerHold] | None = None
+
+    def __init__(self, task: asyncio.Task[object] | None = None) -> None:
+        self.ref: CallerRef = weakref.ref(self if task is None else task)
 
     def find(self, mutex: Mutex, mode: Mode) -> InnerHold | None:
         """Return the owner's unreleased hold of a lock. It may have been lost."""
@@ -36,6 +57,23 @@ class Holdings:
             self._holds = weakref.WeakValueDictionary()
         self._holds[_identify(mutex, mode)] = hold
 
+    def warn_if_task_fails(self, task: asyncio.Task[object], hold: _Named) -> None:
+        """Log a hold that outlives its failed task. It is not released, because another task may be using it."""
+        if self._watched is None:
+            self._watched = weakref.WeakSet()
+            task.add_done_callback(self._on_task_done)
+        self._watched.add(hold)
+
+    def _on_task_done(self, task: asyncio.Task[object]) -> None:
+        keys = [hold.key for hold in self._watched or () if hold.remaining() > 0]
+        # A finished task has a stack only if it has failed. exception() would silence "never retrieved".
+        if keys and (task.cancelled() or task.get_stack(limit=1)):
+            log.warning(
+                "lock %s stays held although the task that acquired it has failed or was cancelled. "
+                "Use `async with`, or call release() in a `finally` clause",
+                ", ".join(map(repr, sorted(set(keys)))),
+            )
+
 
 def _identify(mutex: Mutex, mode: Mode) -> _KeyId:
     """The hold keeps the pool alive, so its id() is not reused. A forked child holds nothing (rule 8)."""
@@ -43,10 +81,15 @@ def _identify(mutex: Mutex, mode: Mode) -> _KeyId:
 
 
 class Caller(NamedTuple):
-    """A task or a thread. Unlike a thread ID, it never equals the caller of a later thread."""
+    """A task or a thread."""
 
     owner: Owner
     holdings: Holdings
+
+    @property
+    def ref(self) -> CallerRef:
+        """Its identity. Unlike a thread ID, it never equals that of a later thread."""
+        return self.holdings.ref
 
 
 _of_tasks: weakref.WeakKeyDictionary[asyncio.Task[object], Holdings] = weakref.WeakKeyDictionary()
@@ -56,10 +99,30 @@ _of_threads: dict[type, threading.local] = {}  # by class, because gevent may re
 def calling_task() -> Caller:
     """Return the running task. Without one, every call is a different caller."""
     task = asyncio.current_task(require_loop())
-    return Caller(task, Holdings() if task is None else _of_tasks.setdefault(task, Holdings()))
+    return Caller(task, Holdings() if task is None else _of_tasks.setdefault(task, Holdings(task)))
 
 
 def calling_thread() -> Caller:
     """Return the running thread, or the greenlet under gevent."""
     local = _of_threads.get(threading.local) or _of_threads.setdefault(threading.local, threading.local())
-    return Caller(ThreadId(threading.get_ident()), vars(local).setdefault("holdings", Holdings()))
+    holdings = vars(local).get("holdings") or vars(local).setdefault("holdings", Holdings())
+    return Caller(ThreadId(threading.get_ident()), holdings)
+
+
+def task_lineage() -> tuple[CallerRef, ...]:
+    """Return the running task, if any, and then the acquirers from which it has inherited its context."""
+    loop = running_loop()
+    task = None if loop is None else asyncio.current_task(loop)
+    return _acquirers() if task is None else (weakref.ref(task), *_acquirers())
+
+
+def begin_thread_acquire(lock: object, frame: FrameType | None, caller: Caller) -> Scope:
+    """Return the scope of a synchronous acquire, and record the stack with which `is_suspended` will compare."""
+    holdings, scope = caller.holdings, scope_of(lock, frame, threaded=True)
+    stack = None if holdings.stack is None else holdings.stack()
+    if stack is not None:
+        stack.frames = current_stack()
+    if isinstance(scope, Carrier) and scope.may_move:
+        scope.thread = stack or ThreadStack()
+        holdings.stack = weakref.ref(scope.thread)
+    return scope

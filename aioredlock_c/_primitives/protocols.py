@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Awaitable, Callable
 from typing import NewType, Protocol, TypeAlias, TypeVar
 
@@ -13,6 +14,14 @@ ThreadId = NewType("ThreadId", int)  # from threading.get_ident(), so under geve
 # None: no particular task or thread is expected to release the hold.
 Owner: TypeAlias = asyncio.Task[object] | ThreadId | None
 LossCallback: TypeAlias = Callable[[LockLostError], None]
+# Identifies a task or a thread, even after it has ended: see `owners.Caller`.
+CallerRef: TypeAlias = weakref.ref[object]
+
+
+def has_ended(caller: CallerRef | None) -> bool:
+    """Tell whether a task or a thread is known to have ended."""
+    target = None if caller is None else caller()
+    return caller is not None and (target is None or (isinstance(target, asyncio.Future) and target.done()))
 
 
 class Hold(Protocol):

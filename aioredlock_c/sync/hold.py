@@ -9,7 +9,7 @@ from .._api.reentrant_base import HoldBase
 from .._api.sync_base import THREAD_RUNNER, release_hold, run_inline
 from .._arguments import LockName
 from .._core import SignalGuard
-from .._portal.thread import submit
+from .._portal.thread import on_io_thread, submit
 from ..exceptions import LockError
 
 if TYPE_CHECKING:
@@ -56,6 +56,8 @@ class Hold(HoldBase, SignalGuard):
 
     def _arl_exit(self, progress: object, raised: object) -> None:
         group = self._arl_group
+        if on_io_thread():  # the garbage collector is closing a generator, and this thread cannot wait
+            return self._arl_recover_release(progress)
         try:
             release_hold(group)
         except Exception as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import sys
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -13,21 +14,22 @@ from typing import TYPE_CHECKING, Literal
 from redis.lock import Lock as RedisPyLock  # bound now, because applications put our class in its place
 
 from .. import _arguments
-from .._api import holding, redis_py_lock
-from .._api.redis_py_lock import RELEASE_SCRIPT, RELEASE_STEPS, Polling, RedisPyInterface, current_token
+from .._api import holding, ownership, redis_py_lock
+from .._api.redis_py_lock import RELEASE_SCRIPT, RELEASE_STEPS, Polling, RedisPyInterface
 from .._api.sync_base import THREAD_RUNNER, query, release_hold, resolve, run_inline
 from .._arguments import LockName, Seconds
+from .._compat.frames import Scope, scope_of
 from .._compat.introspection import hide_var_keywords
 from .._core import SignalGuard
 from .._events import observe
 from .._options import LockOptions, WaitPolicy, lock_options
 from .._portal.call import Call
 from .._portal.exit import release_at_exit
-from .._portal.thread import submit
+from .._portal.thread import on_io_thread, submit
 from .._primitives.hold import KeyHold, ReleaseOutcome
 from .._primitives.mutex import Mutex
 from .._primitives.on_lost import ThreadCallback
-from .._primitives.protocols import ThreadId
+from .._primitives.owners import begin_thread_acquire, calling_thread
 from .._session.protection import reject_user_token
 from .._transport.clients import Client, SyncClient
 from .._transport.prefixes import may_rewrite_keys
@@ -45,12 +47,14 @@ class _Progress:
     Attributes:
         call: The acquire on the I/O thread.
         hold: What was acquired, or is being released.
+        block: The hold whose block is ending.
         token: A user token that this call may have written to the key.
         inner: The progress of the `acquire()` calls that a replaced `acquire` has made for this `__enter__`.
     """
 
     call: Call[KeyHold | None] | None = None
     hold: KeyHold | None = None
+    block: KeyHold | None = None
     token: bytes | None = None
     inner: tuple[_Progress, ...] = ()
 
@@ -89,7 +93,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         blocking_timeout: The maximum time to wait. `None` waits indefinitely, even while the server is unavailable.
             Zero or less makes a single attempt.
         thread_local: Whether an acquisition belongs to the acquiring thread. `False` lets any thread check, extend and
-            release it.
+            release it. Either way, a `with` block in a generator or an `ExitStack` may end on any thread.
         raise_on_release_error: Whether the end of the block raises if the lease was lost or the release failed. `False`
             logs the error instead. An exception from the block always takes precedence.
         lease: The TTL of a lock that is renewed automatically, and so the longest that a crashed holder blocks others.
@@ -143,7 +147,9 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         )
         self._arl_set_arguments(redis, name, options)
         self._arl_on_lost = on_lost
-        # It also has the hold, so that the lock of a thread that ends is released.
+        # The holds of open blocks, oldest first, each with the `local.__dict__` of the thread that has entered.
+        self._arl_blocks: dict[KeyHold, dict[str, object] | None] = {}
+        # It also has the latest hold, so that what a thread has taken with acquire() is released when it ends.
         self.local: threading.local | SimpleNamespace = (
             threading.local() if thread_local else SimpleNamespace()
         )
@@ -350,7 +356,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             return run_script()
         if hold.options.renewed:  # a local hand-off passes its token to the next holder
             self._arl_clear_token(hold.value)
-        self.local._arl_hold = None
+        self._arl_forget(hold, keep_token=True)
         if self._arl_replaces(*RELEASE_SCRIPT):
             run_inline(redis_py_lock.release_by_script(hold, THREAD_RUNNER, run_script))
         else:
@@ -391,10 +397,30 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
     # ---- the thread's hold ----
 
     @property
+    def _arl_local_hold(self) -> KeyHold | None:
+        return getattr(self.local, "_arl_hold", None)
+
+    def _arl_holds(self) -> list[KeyHold]:
+        holds, local = list(self._arl_blocks), self._arl_local_hold
+        return holds if local is None or local in holds else [*holds, local]
+
+    def _arl_displaced_hold(self) -> KeyHold | None:
+        """Return the caller's own hold if `local` does not show it: it has a successor, or began on another thread."""
+        local = self._arl_local_hold
+        if len(self._arl_blocks) == (local in self._arl_blocks):  # there is no other
+            return None
+        own = ownership.own_hold(self._arl_holds(), (calling_thread().ref,))
+        return None if own is None or own is local or (local is None and not own.open) else own
+
+    @property
     def _arl_hold(self) -> KeyHold:
         """The hold that this thread sees, or one that was never acquired."""
-        hold: KeyHold | None = getattr(self.local, "_arl_hold", None)
+        hold = self._arl_displaced_hold() or self._arl_local_hold
         return hold or KeyHold(self._arl_redis, self._arl_name, self._arl_name, self._arl_options, None)
+
+    def _arl_token(self) -> bytes | None:
+        hold = self._arl_displaced_hold()
+        return super()._arl_token() if hold is None else hold.value if hold.open else None
 
     def _arl_keep(self: Self, hold: KeyHold) -> None:
         self.local._arl_hold = hold
@@ -403,14 +429,24 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         if self._arl_on_lost is not None:
             holding.set_on_lost(hold, ThreadCallback(self._arl_on_lost, self))
 
-    def _arl_forget(self, hold: KeyHold) -> None:
+    def _arl_supersede(self, new: KeyHold) -> None:
+        needless = ownership.supersede(list(self._arl_blocks), new) if self._arl_blocks else []
+        if new.in_block:
+            self._arl_blocks[new] = getattr(self.local, "__dict__", None)
+        for hold in needless:
+            self._arl_blocks.pop(hold, None)
+
+    def _arl_forget(self, hold: KeyHold, *, keep_token: bool = False) -> None:
         """Call this before the release: with thread_local=False, the next holder writes to the same `local`."""
-        if getattr(self.local, "_arl_hold", None) is hold:
-            self.local.token = None
+        if self._arl_local_hold is hold:
+            if not keep_token:
+                self.local.token = None
             self.local._arl_hold = None
+        elif (local := self._arl_blocks.get(hold)) and local.get("_arl_hold") is hold:  # on another thread
+            local.update(token=None, _arl_hold=None)
 
     def _arl_clear_token(self, token: object) -> None:
-        if current_token(self) == token:
+        if super()._arl_token() == token:
             self.local.token = None
 
     def _arl_configure(self, redis: Client, name: str, options: LockOptions, /) -> None:
@@ -427,30 +463,51 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
     # ---- called by SignalGuard ----
 
     def _arl_enter(self, progress: _Progress) -> Self:
-        if self._arl_replaces("acquire"):
+        scope = begin_thread_acquire(self, sys._getframe().f_back, calling_thread())
+        if (permit := self._arl_local_hold) is not None and holding.take_over_permit(permit):
+            acquired, progress.hold = True, permit
+            if permit.remaining() == 0:
+                self.release()  # raises
+        elif self._arl_replaces("acquire"):
             place = threading.get_ident(), id(self)
             _entering[place] = progress
             acquired = self.acquire()
             _entering.pop(place, None)
         else:
-            acquired = self._arl_acquire(progress, self._arl_options.resolve_wait(), None, None)
+            acquired = self._arl_take(progress, self._arl_options.resolve_wait(), None, None)
         if not acquired:
             raise holding.not_acquired_error(self._arl_redis, self._arl_name, self._arl_options)
-        self._arl_hold.in_block = True
+        # A user token has no hold. It stays with `local`, as in redis-py.
+        if hold := progress.hold or next((each.hold for each in reversed(progress.inner) if each.hold), None):
+            hold.in_block, hold.scope = True, scope
+            self._arl_supersede(hold)
         return self
 
     def _arl_acquire(
         self, progress: _Progress, wait: WaitPolicy, token: str | bytes | None, sleep: Seconds | None
     ) -> bool:
-        thread = ThreadId(threading.get_ident())
-        if _entering and (outer := _entering.get((thread, id(self)))):
+        if _entering and (outer := _entering.get((threading.get_ident(), id(self)))):
             outer.inner += (progress,)
+            return self._arl_take(progress, wait, token, sleep)
+        scope = begin_thread_acquire(self, sys._getframe(1).f_back, calling_thread())  # beyond acquire()
+        acquired = self._arl_take(progress, wait, token, sleep)
+        if progress.hold is not None:
+            progress.hold.scope = scope
+            self._arl_supersede(progress.hold)
+        return acquired
+
+    def _arl_take(
+        self, progress: _Progress, wait: WaitPolicy, token: str | bytes | None, sleep: Seconds | None
+    ) -> bool:
         if token is not None or self._arl_replaces_do_acquire():
             reject_user_token(self._arl_redis, self._arl_name)
             polling = Polling(self._arl_options, wait, sleep)
             return self._arl_poll(progress, polling, redis_py_lock.encode_token(self, token))
-        mutex = Mutex(self._arl_redis, self._arl_name, self._arl_name, self._arl_options)
-        owner = None if isinstance(self.local, SimpleNamespace) else thread
+        mutex, caller = (
+            Mutex(self._arl_redis, self._arl_name, self._arl_name, self._arl_options),
+            calling_thread(),
+        )
+        owner = None if isinstance(self.local, SimpleNamespace) else caller.owner
         observation = observe(self, mutex.client, mutex.name, threaded=True)
         try:
             if may_rewrite_keys(mutex.client):
@@ -462,6 +519,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
                 observation.wait_failed(error)
             raise
         if hold is not None:
+            hold.caller = caller.ref
             self._arl_keep(hold)
         if observation is not None:
             holding.report_wait(observation, hold)
@@ -493,6 +551,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             self._arl_recover_acquire(inner)
         if progress.hold is not None:
             self._arl_forget(progress.hold)
+            self._arl_blocks.pop(progress.hold, None)
         if progress.call is not None:
             progress.call.roll_back(_abandon)
         # On this thread, so that it cannot hit a later acquire with the same token; and only once, since it blocks.
@@ -504,7 +563,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
 
     def _arl_release(self, progress: _Progress) -> None:
         hold = progress.hold = self._arl_hold
-        if current_token(self) != hold.value:  # a user token, or none
+        if self._arl_token() != hold.value:  # a user token, or none
             progress.hold = KeyHold(
                 hold.redis, hold.name, hold.name, hold.options, None
             )  # nothing to recover
@@ -514,10 +573,14 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         run_inline(redis_py_lock.release_by_token(self, THREAD_RUNNER))
 
     def _arl_exit(self, progress: _Progress, raised: object) -> None:
-        hold = progress.hold = self._arl_hold
-        hold.in_block = False
+        hold = self._arl_begin_exit(progress, scope_of(self, sys._getframe().f_back, threaded=True))
         try:
-            if self._arl_replaces("release"):
+            if on_io_thread():  # the garbage collector is closing a generator, and this thread cannot wait
+                self._arl_recover_release(progress)
+            elif progress.block is not None and self._arl_hold.acquired and self._arl_hold is not hold:
+                self._arl_forget(hold)
+                release_hold(hold)  # release() would find a successor's
+            elif self._arl_replaces("release"):
                 self.release()
             else:
                 self._arl_release(progress)
@@ -525,21 +588,45 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             if not isinstance(error, LockError) and hold.release_outcome is not ReleaseOutcome.UNCONFIRMED:
                 raise  # it may come from a signal handler
             holding.handle_exit_error(hold, self._arl_options, error, raised)
+        self._arl_end_exit(progress)
+
+    def _arl_begin_exit(self, progress: _Progress, scope: Scope) -> KeyHold:
+        """Choose the block that ends, and make it this thread's."""
+        holds, caller = [hold for hold in self._arl_holds() if not hold.exiting], calling_thread().ref
+        block = ownership.ended_by_exit(holds, scope, (caller,))
+        hold = block or self._arl_hold
+        progress.hold, progress.block = hold, block
+        if block is not None:
+            block.exiting, block.caller = True, caller
+            has_moved = block.in_block and self._arl_blocks.get(block) is not getattr(
+                self.local, "__dict__", None
+            )
+            if (
+                has_moved and block.open and super()._arl_token() is None
+            ):  # an overridden release() may read it
+                self._arl_forget(block)
+                self.local._arl_hold, self.local.token = block, block.value
+        return hold
+
+    def _arl_end_exit(self, progress: _Progress) -> None:
+        if progress.block is not None:
+            progress.block.in_block = progress.block.exiting = False
+            self._arl_blocks.pop(progress.block, None)
 
     def _arl_recover_release(self, progress: _Progress) -> None:
         hold = progress.hold = progress.hold or self._arl_hold
-        if not hold.acquired:
-            return
-        if self._arl_replaces(*RELEASE_STEPS):
-            # The key may or may not be deleted: no local hand-off, and the token remains for another release().
-            if self._arl_hold is hold:
-                self.local._arl_hold = None
-            submit(hold.detach)
-        else:
-            self._arl_forget(hold)
-            submit(hold.abandon)
+        if hold.acquired:
+            # With replaced steps the key may or may not be deleted: no local hand-off, and the token remains for
+            # another release().
+            is_uncertain = self._arl_replaces(*RELEASE_STEPS)
+            self._arl_forget(hold, keep_token=is_uncertain)
+            submit(hold.detach if is_uncertain else hold.abandon)
 
-    _arl_recover_exit = _arl_recover_release
+    def _arl_recover_exit(self, progress: _Progress) -> None:
+        if progress.hold is None:
+            self._arl_begin_exit(progress, scope_of(self, sys._getframe().f_back, threaded=True))
+        self._arl_recover_release(progress)
+        self._arl_end_exit(progress)
 
 
 def _abandon(hold: KeyHold | None) -> None:

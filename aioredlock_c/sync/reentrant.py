@@ -64,7 +64,7 @@ class Reentrant(ReentrantBase[Hold], SharedByThreads[HoldGroup, Hold]):
             ValueError: `blocking_timeout` is negative.
             RedisError: The server returned an error, or was unavailable until the wait ended.
         """
-        return self._arl_guarded_acquire(self._arl_wait(blocking, blocking_timeout), None)
+        return self._arl_guarded_acquire(self._arl_wait(blocking, blocking_timeout))
 
     def _arl_key_acquired(self, hold: KeyHold) -> None:
         release_at_exit(hold)

@@ -138,7 +138,7 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
             if blocking is not None and not blocking:
                 raise ValueError("timeout must not be given with blocking=False")
             seconds = _arguments.wait_timeout(timeout, -math.inf, "timeout")
-        return self._arl_guarded_acquire(self._arl_options.resolve_wait(blocking, seconds), None)
+        return self._arl_guarded_acquire(self._arl_options.resolve_wait(blocking, seconds))
 
     def locked(self) -> bool:
         """Check on the server whether all permits are in use.

@@ -40,7 +40,6 @@ static int hold_traverse(PyObject *self, visitproc visit, void *arg)
     Py_VISIT(Py_TYPE(self));
     Py_VISIT(hold->options);
     Py_VISIT(hold->session);
-    Py_VISIT(hold->older);
     EACH_OBJECT (object, hold->redis, hold->error)
         Py_VISIT(*object);
     return 0;
@@ -51,9 +50,13 @@ static int hold_clear(PyObject *self)
     GUARD;
     struct hold *hold = AS_HOLD(self);
 
-    if (hold->handle != NULL)
-        Py_XDECREF(hold_drop(hold, arl_abandon, clock_now()));
-    Py_CLEAR(hold->older);
+    if (hold->handle != NULL) {
+        struct session *s = hold_drop(hold, arl_abandon, clock_now());
+
+        if (hold->open && s->loop != NULL) /* hold_finalize has left it to a generator, in vain */
+            dispatch_input_later(s);
+        Py_DECREF(s);
+    }
     EACH_OBJECT (object, hold->redis, hold->error)
         Py_CLEAR(*object);
     return 0;
@@ -77,13 +80,22 @@ static void hold_end(struct hold *hold, hold_dropper drop)
     Py_DECREF(s);
 }
 
+/* The garbage collector finalizes all objects of a cycle at once. A generator among them may still have to clean up under
+ * the lock, and then releases it. If nothing does, hold_clear ends the hold. */
+static bool may_be_needed(struct hold *hold)
+{
+    bool has_carrier = hold->scope != NULL && !PyCode_Check(hold->scope) && !PyLong_CheckExact(hold->scope);
+
+    return has_carrier && Py_REFCNT(hold) > 1; /* 1: the last reference is gone */
+}
+
 static void hold_finalize(PyObject *self)
 {
     GUARD;
     struct hold *hold = AS_HOLD(self);
     PyObject *error, *result;
 
-    if (hold->handle == NULL)
+    if (hold->handle == NULL || may_be_needed(hold))
         return;
     error = PyErr_GetRaisedException();
     dispatch_notice_fork(hold->state);
@@ -264,6 +276,23 @@ static PyObject *hold_get_thread(PyObject *self, void *Py_UNUSED(closure))
     return Py_NewRef(owner != NULL && PyLong_CheckExact(owner) ? owner : Py_None);
 }
 
+static PyObject *hold_get_scope(PyObject *self, void *Py_UNUSED(closure))
+{
+    GUARD;
+    PyObject *scope = AS_HOLD(self)->scope;
+
+    return scope == NULL         ? PyLong_FromLong(0)
+           : PyCode_Check(scope) ? PyLong_FromVoidPtr(scope)
+                                 : Py_NewRef(scope);
+}
+
+static int hold_set_scope(PyObject *self, PyObject *scope, void *Py_UNUSED(closure))
+{
+    GUARD;
+    Py_XSETREF(AS_HOLD(self)->scope, Py_XNewRef(scope));
+    return 0;
+}
+
 static PyObject *hold_get_value(PyObject *self, void *Py_UNUSED(closure))
 {
     GUARD;
@@ -304,6 +333,8 @@ static PyMemberDef hold_members[] = {
     {"name", T_OBJECT, FIELD(name), READONLY, NULL},
     {"server_key", T_OBJECT, FIELD(server_key), READONLY, NULL},
     {"options", T_OBJECT, FIELD(options), READONLY, NULL},
+    {"caller", T_OBJECT, FIELD(caller), 0, NULL},
+    {"permit", T_OBJECT, FIELD(permit), 0, NULL},
     {"acquired", T_BOOL, FIELD(acquired), READONLY, NULL},
     {"open", T_BOOL, FIELD(open), 0, NULL},
     {"in_block", T_BOOL, FIELD(in_block), 0, NULL},
@@ -316,9 +347,13 @@ static PyMemberDef hold_members[] = {
 };
 
 static PyGetSetDef hold_getset[] = {
-    {"key", hold_get_key, NULL, NULL, NULL},         {"waiting", hold_get_waiting, NULL, NULL, NULL},
-    {"session", hold_get_session, NULL, NULL, NULL}, {"thread", hold_get_thread, NULL, NULL, NULL},
-    {"value", hold_get_value, NULL, NULL, NULL},     {NULL, NULL, NULL, NULL, NULL},
+    {"key", hold_get_key, NULL, NULL, NULL},
+    {"waiting", hold_get_waiting, NULL, NULL, NULL},
+    {"session", hold_get_session, NULL, NULL, NULL},
+    {"thread", hold_get_thread, NULL, NULL, NULL},
+    {"value", hold_get_value, NULL, NULL, NULL},
+    {"scope", hold_get_scope, hold_set_scope, NULL, NULL},
+    {NULL, NULL, NULL, NULL, NULL},
 };
 
 static PyType_Slot hold_slots[] = {

@@ -58,7 +58,7 @@ def refusal(path: Path, bracket: str, name: str) -> str | None:
             return None
         allowed = LAYERS[layer].get(other, set())
         return None if "*" in allowed or own in allowed else f"{layer} does not see this file of {other}"
-    if name == "Python.h" or name in ("structmember.h", "datetime.h"):
+    if name == "Python.h" or name in ("structmember.h", "frameobject.h"):
         return None if layer == "python" else "only python sees Python.h"
     if name.startswith("hiredis/") or name == "hiredis.h":
         return None if layer == "resp" else "only resp sees hiredis"

@@ -146,8 +146,10 @@ def test_the_protocol_of_a_coroutine(run: Run, any_server: Server, key: str) -> 
 def test_its_value_comes_with_stop_iteration(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, retry_count=0)
+        acquire = lock.acquire()
+        acquire.send(None)  # even a failure without I/O suspends once
         with pytest.raises(StopIteration) as stopped:
-            lock.acquire().send(None)
+            acquire.send(None)
         assert stopped.value.value is False
 
     run(main, any_server)

@@ -178,15 +178,40 @@ def test_interleaved_async_generators(run, any_server, key):
     run(main, any_server)
 
 
-def test_an_ambiguous_exit_waits_until_it_is_certain(api):
+def enter(semaphore):
+    return semaphore.__enter__()
+
+
+@pytest.mark.parametrize("older", [True, False])
+@pytest.mark.parametrize(
+    "how", [enter, lambda api: on_a_new_thread(api.__enter__)], ids=["here", "elsewhere"]
+)
+def test_an_exit_from_elsewhere_spares_a_with_statement(api, older, how):
+    manual = how(api) if older else None
     with api as unrelated:
-        permits = api.__enter__(), api.__enter__()
+        manual = manual or how(api)
         on_a_new_thread(api.__exit__, None, None, None)
-        assert all(permit.owned() for permit in permits)
-        on_a_new_thread(api.__exit__, None, None, None)
-        assert not any(permit.locked() for permit in permits) and unrelated.owned()
+        assert not manual.locked() and unrelated.owned()
     with pytest.raises(LockError):
         api.__exit__(None, None, None)
+
+
+def test_a_block_that_has_released_its_permit_spares_the_others(api):
+    def work():
+        with api:
+            api.release()
+
+    with api as permit:
+        with pytest.raises(LockError):
+            on_a_new_thread(work)
+        assert permit.owned()
+
+
+def test_a_block_can_give_up_its_permit_for_a_while(api):
+    with api:
+        api.release()
+        permit = api.acquire()
+    assert not permit.locked()
 
 
 def test_callers_that_arrive_together_try_different_permits(run, any_server, key):

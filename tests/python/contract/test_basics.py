@@ -12,7 +12,7 @@ from support.forms import done
 
 import aioredlock_c
 from aioredlock_c import LockError, LockLostError, LockNotAcquiredError, aclose
-from contract.holder import finished, in_thread, start_block
+from contract.holder import finished, start_block
 from contract.scene import for_all_at_once, for_each, until
 from contract.subjects import ALL, CLASSES, LONG_LEASE, TASKS
 
@@ -96,39 +96,6 @@ async def test_acquire_and_release_without_a_block(scene):
         await done(lock.release())
     assert not await done(lock.acquire(blocking=False))
     await rival.leave()
-
-
-@for_each(CLASSES)
-@pytest.mark.portable
-@pytest.mark.parametrize("through", ["generator", "exit stack"])
-async def test_exit_from_another_task_or_thread(scene, through):
-    """Web frameworks and test fixtures run the two halves of a dependency like this."""
-    per_thread = str(scene.subject) == "lock-threads"  # by default, as in redis-py
-    lock = scene.lock(**({"thread_local": False} if per_thread else {}))
-
-    @contextlib.contextmanager
-    def generator():
-        with lock:
-            yield
-
-    @contextlib.asynccontextmanager
-    async def async_generator():
-        async with lock:
-            yield
-
-    if scene.subject.threaded:
-        stack = contextlib.ExitStack()
-        await finished(in_thread(stack.enter_context, generator() if through == "generator" else lock))
-        await scene.assert_held()
-        await finished(in_thread(stack.close))
-    else:
-        stack = contextlib.AsyncExitStack()
-        await asyncio.create_task(
-            stack.enter_async_context(async_generator() if through == "generator" else lock)
-        )
-        await scene.assert_held()
-        await asyncio.create_task(stack.aclose())
-    await scene.assert_free()
 
 
 @for_each(CLASSES)

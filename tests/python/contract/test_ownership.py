@@ -1,0 +1,353 @@
+"""Which acquisition a call or the end of a block belongs to. docs/acquiring.rst states the rules."""
+
+import asyncio
+import contextlib
+import gc
+import warnings
+from dataclasses import replace
+
+import pytest
+from support.exclusion import assert_exclusive
+from support.forms import done
+
+from aioredlock_c import LockError, LockLostError, LockNotAcquiredError, stats
+from aioredlock_c._portal.call import call
+from aioredlock_c._primitives import deadlock
+from contract.actors import Actor, Block, as_context_manager, on_new_actor
+from contract.holder import finished, in_thread
+from contract.scene import for_each, until
+from contract.subjects import CLASSES, KINDS, TASKS
+
+pytestmark = pytest.mark.portable
+
+WITH_HANDLES = [subject for subject in CLASSES if subject.export not in ("Lock", "Redisson")]
+NOT_SEMAPHORES = [subject for subject in CLASSES if subject.export != "Semaphore"]
+
+
+def conflicting_lock(scene):
+    """Return a lock of the subject's client that its holder cannot get."""
+    subject = scene.subject
+    rival = KINDS["lock"] if subject.kind == "write" else subject.rivals[0]
+    return replace(rival, threaded=subject.threaded).create(scene.client, scene.name)
+
+
+def use(lock):
+    with lock:
+        pass
+
+
+async def ause(lock):
+    async with lock:
+        pass
+
+
+# ---- a block may end anywhere ----
+
+
+@for_each(CLASSES)
+@pytest.mark.mutual_exclusion
+@pytest.mark.parametrize("way", Block.WAYS)
+async def test_a_block_outlives_the_task_or_thread_that_entered(scene, way):
+    """Web frameworks and test fixtures run the two halves of a dependency like this."""
+    threaded = scene.subject.threaded
+    block = Block(way, scene.lock(), threaded)
+    handle = await on_new_actor(threaded, *block.enter)
+    await scene.assert_held()
+    if block.resume:
+        await on_new_actor(threaded, block.resume, handle.ensure_held)
+    await on_new_actor(threaded, *block.end)
+    await scene.assert_free()
+
+
+@for_each(CLASSES)
+@pytest.mark.mutual_exclusion
+@pytest.mark.parametrize("with_block", [True, False], ids=["block", "acquire"])
+async def test_a_collected_generator_cleans_up_under_its_lock(scene, with_block):
+    seen = []
+
+    def stream(lock):
+        with lock if with_block else contextlib.nullcontext(lock.acquire()) as handle:
+            try:
+                yield
+            finally:
+                seen.append((lock if handle is True else handle).is_locked())
+                with_block or lock.release()
+
+    async def async_stream(lock):
+        async with lock if with_block else contextlib.nullcontext(await lock.acquire()) as handle:
+            try:
+                yield
+            finally:
+                await scene.assert_held()
+                seen.append((lock if handle is True else handle).is_locked())
+                with_block or await (lock if handle is True else handle).release()
+
+    gc.disable()  # a thread-local acquire() must be released on its own thread
+    try:
+        cycle = [(stream if scene.subject.threaded else async_stream)(scene.lock())]
+        cycle.append(cycle)
+        await done((next if scene.subject.threaded else anext)(cycle[0]))
+        del cycle
+        gc.collect(0)
+    finally:
+        gc.enable()
+    await until(lambda: seen)
+    assert_exclusive(seen == [True])
+    await scene.assert_free()
+
+
+@for_each([subject for subject in CLASSES if subject.threaded])
+async def test_the_collector_may_close_a_generator_on_the_io_thread(scene):
+    block = Block("generator", scene.lock(), True)
+    await on_new_actor(True, *block.enter)
+
+    async def close():
+        block.resume.__self__.close()
+
+    await finished(in_thread(call, close))
+    await scene.assert_free()
+
+
+@for_each(CLASSES)
+async def test_a_collected_stack_that_nothing_closes_is_released(scene):
+    block = Block("stack", scene.lock(), scene.subject.threaded)
+    block.cycle = block
+    await on_new_actor(scene.subject.threaded, *block.enter)
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", ResourceWarning)
+        del block
+        await until(lambda: gc.collect() is not None and scene.counts("held_now") == (0,))
+    rival = await scene.rival().entered()
+    await rival.leave()
+
+
+# ---- waiting for one's own key ----
+
+
+@for_each(CLASSES)
+@pytest.mark.mutual_exclusion
+@pytest.mark.parametrize("way", Block.GENERATORS)
+async def test_a_caller_waits_for_its_suspended_generator(scene, way):
+    threaded = scene.subject.threaded
+    actor, block = Actor(threaded), Block(way, scene.lock(), threaded)
+    await actor.run(*block.enter)
+    waiter = actor.start(use if threaded else ause, conflicting_lock(scene))
+    await until(lambda: waiter.done() or scene.counts("waiting_now") != (0,))
+    await scene.assert_held()
+    assert not waiter.done(), waiter
+    await on_new_actor(threaded, *block.end)
+    await finished(waiter)
+    await actor.end()
+
+
+@for_each([subject for subject in CLASSES if not subject.threaded])
+async def test_break_out_of_an_async_generator(scene, caplog):
+    async def rows():
+        async with scene.lock():
+            yield 1
+            yield 2
+
+    async def pages():  # a consumer that is a generator itself
+        async for _ in rows():
+            break
+        async with conflicting_lock(scene):
+            yield
+
+    async for _ in rows():
+        break
+    await ause(conflicting_lock(scene))
+    assert [page async for page in pages()] == [None]
+    assert "waiting for it again" not in caplog.text
+
+
+@for_each(NOT_SEMAPHORES)
+async def test_a_long_wait_for_a_suspended_generator_is_logged(scene, caplog, monkeypatch):
+    monkeypatch.setattr(deadlock, "GENERATOR_DELAY", 0)
+    threaded = scene.subject.threaded
+    actor, block = Actor(threaded), Block("generator", scene.lock(), threaded)
+    await actor.run(*block.enter)
+    waiter = actor.start(use if threaded else ause, conflicting_lock(scene))
+    await until(lambda: "A suspended generator has the lock" in caplog.text)
+    await on_new_actor(threaded, *block.end)
+    await finished(waiter)
+    await actor.end()
+
+
+def self_deadlocks(first, second):
+    """Call `second()` while the caller holds `first()`, once for each way to enter a block."""
+
+    def enter(manager):
+        return manager.__enter__()
+
+    def fill(stack, manager):
+        stack.enter_context(manager)
+
+    def inside_generator():
+        with first() as handle:
+            yield handle and second()
+
+    @contextlib.contextmanager
+    def delegating():
+        yield from inside_helper()
+
+    def inside_helper():
+        with first():
+            yield
+
+    for wrap in (lambda lock: lock), (lambda lock: as_context_manager(lock, True)):
+        with wrap(first()):
+            second()
+        with contextlib.ExitStack() as stack:
+            fill(stack, wrap(first()))
+            second()
+        with contextlib.ExitStack() as stack:
+            tuple(stack.enter_context(wrap(first())) for _ in range(1))
+            second()
+        enter(manager := wrap(first()))
+        second()
+        manager.__exit__(None, None, None)
+    list(inside_generator())
+    with delegating():
+        second()
+
+
+async def async_self_deadlocks(first, second):
+    async def enter(manager):
+        return await manager.__aenter__()
+
+    async def fill(stack, manager):
+        await stack.enter_async_context(manager)
+
+    async def inside_generator():
+        async with first():
+            yield await second()
+
+    for wrap in (lambda lock: lock), (lambda lock: as_context_manager(lock, False)):
+        async with wrap(first()):
+            await second()
+        async with contextlib.AsyncExitStack() as stack:
+            await fill(stack, wrap(first()))
+            await second()
+        await enter(manager := wrap(first()))
+        await second()
+        await manager.__aexit__(None, None, None)
+    async for _ in inside_generator():
+        pass
+
+
+@for_each(NOT_SEMAPHORES)
+async def test_a_real_self_deadlock_raises(scene):
+    def second():
+        with pytest.raises(RuntimeError, match="deadlock"):
+            use(as_context_manager(conflicting_lock(scene), True))
+
+    async def async_second():
+        with pytest.raises(RuntimeError, match="deadlock"):
+            await ause(as_context_manager(conflicting_lock(scene), False))
+
+    if scene.subject.threaded:
+        await on_new_actor(True, self_deadlocks, scene.lock, second)
+    else:
+        await on_new_actor(False, async_self_deadlocks, scene.lock, async_second)
+
+
+@for_each([subject for subject in CLASSES if subject.kind == "read"])
+async def test_an_upgrade_raises_if_a_generator_is_not_the_only_reader(scene):
+    threaded, lock = scene.subject.threaded, scene.lock()
+    actor, outer, inner = Actor(threaded), Block("generator", lock, threaded), Block("stack", lock, threaded)
+    for block in outer, inner:
+        await actor.run(*block.enter)
+    with pytest.raises(RuntimeError, match="upgrade"):
+        await actor.run(conflicting_lock(scene).acquire)
+    for block in outer, inner:
+        await actor.run(*block.end)
+    await actor.end()
+
+
+# ---- a failed attempt lets the loop run ----
+
+
+@for_each(TASKS)
+async def test_a_retry_loop_lets_the_holder_run(scene):
+    subject = scene.subject.rivals[0]
+    holder = subject.create(scene.client, scene.name)
+    lock, loop = scene.lock(blocking_timeout=0), asyncio.get_running_loop()
+    block = Block("stack", holder, False)
+    await on_new_actor(False, *block.enter)
+    for attempt in range(6):
+        loop.call_soon((iterations := []).append, 1)
+        if attempt % 2 and not scene.subject.is_decorator:
+            assert not await lock.acquire()
+        else:
+            with pytest.raises(LockNotAcquiredError):
+                await scene.subject.acall(lock, None)
+        assert iterations
+    await on_new_actor(False, *block.end)
+
+
+# ---- holds and permits ----
+
+
+@for_each(WITH_HANDLES)
+async def test_with_takes_over_what_acquire_has_returned(scene):
+    threaded, lock = scene.subject.threaded, scene.lock()
+    handle = await on_new_actor(threaded, lock.acquire)
+    block = Block("stack", handle, threaded)
+    assert await on_new_actor(threaded, *block.enter) is handle
+    await scene.assert_held()
+    await on_new_actor(threaded, *block.end)
+    assert not handle.is_locked()
+    await scene.assert_free()
+
+
+@for_each([subject for subject in WITH_HANDLES if subject.export == "Semaphore"])
+@pytest.mark.mutual_exclusion
+async def test_a_permit_is_taken_over_only_once_and_only_while_it_is_held(scene):
+    threaded, semaphore = scene.subject.threaded, scene.lock()
+    permit = await on_new_actor(threaded, semaphore.acquire)
+    block = Block("stack", permit, threaded)
+    await on_new_actor(threaded, *block.enter)
+    with pytest.raises(RuntimeError, match="already in a `with` block"):
+        await on_new_actor(threaded, use if threaded else ause, permit)
+    with pytest.raises(LockError, match="no permit"):
+        await on_new_actor(threaded, semaphore.release)
+    await on_new_actor(threaded, *block.end)
+    permit = await on_new_actor(threaded, semaphore.acquire)
+    scene.admin.delete(permit.name)
+    assert not await done(permit.owned())
+    with pytest.raises(LockLostError):
+        await on_new_actor(threaded, use if threaded else ause, permit)
+
+
+@for_each([subject for subject in WITH_HANDLES if not subject.threaded])
+@pytest.mark.parametrize("end", ["return", "raise", "cancel"])
+async def test_a_hold_that_outlives_its_failed_task_is_logged(scene, caplog, end):
+    lock, handles = scene.lock(), []
+
+    async def work():
+        handles.append(await lock.acquire())
+        if end == "cancel":
+            asyncio.current_task().cancel()
+            await asyncio.Future()
+        return end == "return" or 1 / 0
+
+    await asyncio.gather(work(), return_exceptions=True)
+    await scene.assert_held()
+    warned = [each for each in caplog.messages if "stays held" in each and scene.name in each]
+    assert len(warned) == (end != "return")
+    await handles[0].release()
+
+
+@for_each([subject for subject in WITH_HANDLES if subject.export == "Semaphore"])
+@pytest.mark.wall_clock
+@pytest.mark.parametrize("kept", [False, True], ids=["discarded", "kept"])
+async def test_a_discarded_permit_that_expires_is_no_loss(scene, caplog, kept):
+    semaphore = scene.lock(lease=None, timeout=0.3)
+    permit = await done(semaphore.acquire())
+    if not kept:
+        del permit
+    await until(lambda: scene.counts("held_now") == (0,))
+    with pytest.raises(LockLostError):
+        await done(semaphore.release())
+    assert stats(scene.client)["lost"] == kept
+    await until(lambda: ("was lost" in caplog.text) == kept)
