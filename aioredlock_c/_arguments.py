@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import enum
 import functools
 import inspect
 import math
 import operator
 import sys
 import uuid
+import weakref
 from collections.abc import Iterable
 from datetime import timedelta
 from typing import NoReturn, SupportsFloat, SupportsIndex, TypeAlias
+
+from ._log import log
 
 Seconds: TypeAlias = SupportsFloat | SupportsIndex | timedelta
 LockName: TypeAlias = str | bytes | memoryview
@@ -159,12 +163,36 @@ def check_on_lost(value: object, *, threaded: bool) -> None:
         raise ValueError('on_lost="cancel" needs Python 3.11 or later')
 
 
+def is_ambiguous_member(value: object) -> bool:
+    """Tell whether an Enum member equals its value, but is formatted differently on some Python version."""
+    if not isinstance(value, enum.Enum) or isinstance(value, (enum.IntEnum, enum.IntFlag)):
+        return False
+    return bool(value == value.value) and str(value) != str(value.value)
+
+
+def log_ambiguous_member(value: object, subject: str, remedy: str) -> None:
+    """Warn, but keep the name: running processes use it."""
+    log.warning(
+        "%s: a member of %s and its equal value name different locks, and Python 3.10 and 3.11 disagree. "
+        "Write %s; processes with the old name and with the new one do not exclude each other",
+        subject,
+        type(value).__name__,
+        remedy,
+    )
+
+
+_ambiguous_classes: weakref.WeakSet[type] = weakref.WeakSet()  # that were logged
+
+
 def key_text(argument: str, value: object, max_bytes: int = MAX_NAME_BYTES) -> str:
     """Return a str, an int or a UUID as format() writes it."""
     if isinstance(value, (bytes, bytearray)):
         raise TypeError(f"{argument} must be text, not bytes: decode it, as in {argument}=name.decode()")
     if not isinstance(value, (str, int, uuid.UUID)) or isinstance(value, bool):
         raise TypeError(f"{argument} must be a str, an int or a uuid.UUID, not {type(value).__name__}")
+    if is_ambiguous_member(value) and type(value) not in _ambiguous_classes:
+        _ambiguous_classes.add(type(value))
+        log_ambiguous_member(value, argument, f"{argument}=member.value")
     try:
         text = format(value)
         length = len(text.encode())

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 
 PERMIT_INFIX = ":permit-"  # between a semaphore's name and the number of a permit
+AT_LEAST_SUFFIX = ":arl-at-least"  # after the name of a lock; the timed lock behind locked(at_least=...)
 REDISSON_PREFIX = "redisson:"  # as in aioredlock-py
 # The roles of a ReadWriteLock's keys, for `related_key`.
 TURN = "turn"  # the lock that orders its waiters

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Literal, ParamSpec, Protocol, TypeVar, overload
 
-from ._api.aio_base import OnLost
+from ._api.aio_base import TASK_RUNNER, OnLost
 from ._api.decorator_base import CommonOptions, Key, LockFactory
 from ._arguments import Seconds
 from ._compat.introspection import wraps_with_signature
@@ -41,11 +41,17 @@ def locked(
     key: Key,
     *,
     skip: Literal[False] = False,
+    at_least: Seconds | None = None,
     **options: Unpack[_Options],
 ) -> _Decorator[Never]: ...
 @overload
 def locked(
-    redis: AsyncClient | Callable[[], AsyncClient], key: Key, *, skip: bool, **options: Unpack[_Options]
+    redis: AsyncClient | Callable[[], AsyncClient],
+    key: Key,
+    *,
+    skip: bool,
+    at_least: Seconds | None = None,
+    **options: Unpack[_Options],
 ) -> _Decorator[None]: ...
 @overload
 def locked(
@@ -54,6 +60,7 @@ def locked(
     *,
     skip: bool,
     default: DefaultT,
+    at_least: Seconds | None = None,
     **options: Unpack[_Options],
 ) -> _Decorator[DefaultT]: ...
 def locked(
@@ -62,13 +69,14 @@ def locked(
     *,
     skip: bool = False,
     default: object = None,
+    at_least: Seconds | None = None,
     **options: Unpack[_Options],
 ) -> _Decorator[object]:
     """Decorate a coroutine function so that each call holds a `Lock`.
 
     The lock's name can depend on the arguments of the call::
 
-        @locked(client, "user:{user_id}")
+        @locked(client, "lock:user:{user_id}")
         async def refresh(user_id): ...
 
     The lock is not reentrant. A call raises `LockNotAcquiredError` if the wait ends first, `LockLostError` if the lease
@@ -82,6 +90,9 @@ def locked(
         skip: Whether to return `default` instead of calling the function if the lock is in use. The call makes a single
             attempt, or waits for `blocking_timeout` if that is set. An unavailable server still raises.
         default: The return value of a skipped call.
+        at_least: The minimum time between the starts of two calls, from 0.05 to 1e9 seconds, like ShedLock's
+            `lockAtLeastFor`. Until it has passed, the lock counts as in use for other calls with `at_least`, even if
+            this one has returned, raised or been killed. The call itself is not delayed. `None` or 0 sets no minimum.
         **options: Keyword arguments for the `Lock`, such as `lease`, `blocking_timeout` and `on_lost`.
 
     Returns:
@@ -92,7 +103,7 @@ def locked(
             `async def`.
         ValueError: An option is out of range, or `key` is malformed or has a field that is not a parameter.
     """
-    factory = LockFactory(Lock, redis, key, skip, options)
+    factory = LockFactory(Lock, redis, key, skip, at_least, options)
 
     def decorate(function: Callable[P, Awaitable[ResultT]]) -> Callable[P, Coroutine[object, None, object]]:
         lock_for = factory.for_function(function, threaded=False)
@@ -100,8 +111,11 @@ def locked(
         @wraps_with_signature(function)
         async def wrapper(*args: P.args, **kwargs: P.kwargs) -> object:
             lock, entered = lock_for(*args, **kwargs), False
+            deadline = factory.at_least and factory.at_least.deadline()
             try:
                 async with lock:
+                    if factory.at_least and deadline:
+                        await factory.at_least.start(lock, deadline, TASK_RUNNER)
                     entered = True
                     return await function(*args, **kwargs)
             except LockNotAcquiredError:

@@ -7,12 +7,15 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping
 from typing import Generic, NoReturn, TypeAlias, TypedDict, TypeVar
 
+from .. import _arguments
 from .._arguments import LockName, Seconds
 from .._compat.introspection import signature_of
 from .._transport.relay import Relay
+from .at_least import AtLeast
 from .key_template import KeyTemplate
+from .redis_py_lock import RedisPyInterface
 
-LockT = TypeVar("LockT")
+LockT = TypeVar("LockT", bound=RedisPyInterface)
 Key: TypeAlias = str | Callable[..., LockName]
 
 
@@ -39,6 +42,7 @@ class LockFactory(Generic[LockT]):
         redis: object,
         key: Key,
         skip: bool,
+        at_least: Seconds | None,
         options: Mapping[str, object],
     ) -> None:
         if not isinstance(skip, bool):
@@ -57,10 +61,12 @@ class LockFactory(Generic[LockT]):
         if callable(redis) and not hasattr(redis, "execute_command"):  # a mock of a client is callable too
             _require_plain("redis", redis)
             self._get_client, sample_client = redis, Relay(_never_sent)
-            self._new_lock(sample_client, "validation")
+            sample = self._new_lock(sample_client, "validation")
         else:
             self._get_client = lambda: redis
-            self._new_lock(redis, "validation")
+            sample = self._new_lock(redis, "validation")
+        seconds = 0 if at_least is None else _arguments.seconds("at_least", at_least)
+        self.at_least = AtLeast(lock_class, seconds, sample._arl_options) if seconds else None
 
     def for_function(self, function: Callable[..., object], *, threaded: bool) -> Callable[..., LockT]:
         """Return a callable that takes the arguments of `function`, and creates the lock for that call.
@@ -72,7 +78,9 @@ class LockFactory(Generic[LockT]):
         _check_decoratable(function, threaded)
         key = self._key
         name_for = (
-            KeyTemplate(key, signature_of(function), _name_of(function)) if isinstance(key, str) else key
+            KeyTemplate(key, signature_of(function), _name_of(function), hasattr(function, "__wrapped__"))
+            if isinstance(key, str)
+            else key
         )
         return lambda *args, **kwargs: self._new_lock(self._get_client(), name_for(*args, **kwargs))
 
@@ -123,7 +131,7 @@ def _check_decoratable(function: Callable[..., object], threaded: bool) -> None:
     if is_celery_task or isinstance(function, (classmethod, staticmethod, type)) or not callable(function):
         raise TypeError(
             f"locked decorates a function, not a {type(function).__name__} object: "
-            "put @locked directly above the `def`, below other decorators"
+            "put @locked below @classmethod or @app.task, directly above the `def` or its transaction's decorator"
         )
     innermost = inspect.unwrap(function)
     if _is_generator(function) or _is_generator(innermost):

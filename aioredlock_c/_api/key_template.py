@@ -6,9 +6,11 @@ import inspect
 import re
 import string
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from inspect import Parameter
 
 from .. import _arguments
+from .._log import log
 
 _FORMATTER = string.Formatter()
 _MEMORY_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]{6,}")
@@ -17,16 +19,25 @@ _MEMORY_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]{6,}")
 class KeyTemplate:
     """A format string over a function's parameters. Call it with the function's arguments.
 
+    Args:
+        is_wrapper: The function is another decorator's wrapper, which may add or consume arguments.
+
     Raises:
         ValueError: The string is empty or malformed, or has a field that is not a parameter.
     """
 
-    def __init__(self, template: str, signature: inspect.Signature, function_name: str) -> None:
+    def __init__(
+        self, template: str, signature: inspect.Signature, function_name: str, is_wrapper: bool
+    ) -> None:
         self._template = template = _arguments.key_text("key", str.__str__(template))  # a str Enum's value
-        self._signature, self._function_name = signature, function_name
+        self._signature, self._function_name, self._is_wrapper = signature, function_name, is_wrapper
+        self._used: set[str] = set()  # parameters
+        self._warned: set[str] = set()  # fields
+        self._warned_of_positions = False
         try:
             for field in _fields(template):
-                if re.split(r"[.\[]", field)[0] not in signature.parameters:
+                self._used.add(parameter := re.split(r"[.\[]", field)[0])
+                if parameter not in signature.parameters:
                     parameters = ", ".join(signature.parameters)
                     raise ValueError(f"{{{field}}} is not a parameter of {function_name}({parameters})")
         except ValueError as error:
@@ -40,7 +51,9 @@ class KeyTemplate:
         try:
             bound = self._signature.bind(*args, **kwargs)
         except TypeError as error:
-            raise TypeError(f"{self._function_name}(): {error}") from None
+            if not self._is_wrapper:
+                raise TypeError(f"{self._function_name}(): {error}") from None
+            bound = self._bind_fields(args, kwargs)
         bound.apply_defaults()
         name = ""
         for literal, field, spec, conversion in self._parts:
@@ -53,7 +66,49 @@ class KeyTemplate:
                 name += text
         return name
 
+    def _bind_fields(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> inspect.BoundArguments:
+        """Bind only what the key needs, of a call whose other arguments the wrapper adds or consumes."""
+        parameters = self._signature.parameters
+        kinds = [each.kind for each in parameters.values()]
+        positional = [each for each in parameters.values() if each.kind <= Parameter.POSITIONAL_OR_KEYWORD]
+        if Parameter.VAR_POSITIONAL not in kinds:
+            args = args[: len(positional)]
+        added = [
+            each for each in positional[len(args) :] if each.default is each.empty and each.name not in kwargs
+        ]
+        if Parameter.VAR_KEYWORD not in kinds:
+            kwargs = {name: value for name, value in kwargs.items() if name in self._used}
+        try:
+            bound = self._signature.bind_partial(*args, **kwargs)
+        except TypeError as error:
+            raise TypeError(f"{self._function_name}(): {error}") from None
+        bound.apply_defaults()
+        if missing := sorted(self._used - bound.arguments.keys()):
+            raise TypeError(
+                f"{self._function_name}(): key {self._template!r} needs the argument {missing[0]!r}. If another "
+                "decorator adds or moves arguments, use a function as key"
+            )
+        given = [each.name for each in positional[: len(args)] if each.name not in ("self", "cls")]
+        # A key cannot use what the wrapper adds. So if it uses the first argument, nothing is inserted before that.
+        if added and not self._used.isdisjoint(given) and given[0] not in self._used:
+            self._warn_of_positions(added[0].name)
+        return bound
+
+    def _warn_of_positions(self, added: str) -> None:
+        if not self._warned_of_positions:
+            self._warned_of_positions = True
+            log.warning(
+                "key %r assumes that another decorator adds the argument %r of %s(). If so, make that parameter "
+                "keyword-only. If it inserts an earlier one, the lock has the wrong name: use a function as key",
+                self._template,
+                added,
+                self._function_name,
+            )
+
     def _check_stable(self, field: str, value: object, text: str) -> None:
+        if _arguments.is_ambiguous_member(value) and field not in self._warned:
+            self._warned.add(field)
+            _arguments.log_ambiguous_member(value, f"key {self._template!r}", f"{{{field}.value}}")
         if isinstance(value, (str, bytes, int)):
             return
         if _MEMORY_ADDRESS.search(text):

@@ -50,7 +50,8 @@ def wraps_with_signature(function: Callable[..., object]) -> Callable[[FunctionT
 
     def decorate(wrapper: FunctionT) -> FunctionT:
         functools.update_wrapper(wrapper, function)
-        wrapper.__signature__ = signature_of(function)  # type: ignore[attr-defined]
+        if not hasattr(function, "__wrapped__"):  # another decorator's wrapper may take other arguments
+            wrapper.__signature__ = signature_of(function)  # type: ignore[attr-defined]
         return wrapper
 
     return decorate

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Literal, ParamSpec, Protocol, TypeVar, overload
 
 from .._api.decorator_base import CommonOptions, Key, LockFactory, wrong_form_error
+from .._api.sync_base import THREAD_RUNNER, run_inline
+from .._arguments import Seconds
 from .._compat.introspection import wraps_with_signature
 from .._transport.clients import SyncClient
 from ..exceptions import LockLostError, LockNotAcquiredError
@@ -37,11 +39,17 @@ def locked(
     key: Key,
     *,
     skip: Literal[False] = False,
+    at_least: Seconds | None = None,
     **options: Unpack[_Options],
 ) -> _Decorator[Never]: ...
 @overload
 def locked(
-    redis: SyncClient | Callable[[], SyncClient], key: Key, *, skip: bool, **options: Unpack[_Options]
+    redis: SyncClient | Callable[[], SyncClient],
+    key: Key,
+    *,
+    skip: bool,
+    at_least: Seconds | None = None,
+    **options: Unpack[_Options],
 ) -> _Decorator[None]: ...
 @overload
 def locked(
@@ -50,6 +58,7 @@ def locked(
     *,
     skip: bool,
     default: DefaultT,
+    at_least: Seconds | None = None,
     **options: Unpack[_Options],
 ) -> _Decorator[DefaultT]: ...
 def locked(
@@ -58,13 +67,14 @@ def locked(
     *,
     skip: bool = False,
     default: object = None,
+    at_least: Seconds | None = None,
     **options: Unpack[_Options],
 ) -> _Decorator[object]:
     """Decorate a function so that each call holds a `Lock`.
 
     The lock's name can depend on the arguments of the call::
 
-        @locked(client, "user:{user_id}")
+        @locked(client, "lock:user:{user_id}")
         def refresh(user_id): ...
 
     The lock is not reentrant. A call raises `LockNotAcquiredError` if the wait ends first, `LockLostError` if the lease
@@ -78,6 +88,9 @@ def locked(
         skip: Whether to return `default` instead of calling the function if the lock is in use. The call makes a single
             attempt, or waits for `blocking_timeout` if that is set. An unavailable server still raises.
         default: The return value of a skipped call.
+        at_least: The minimum time between the starts of two calls, from 0.05 to 1e9 seconds, like ShedLock's
+            `lockAtLeastFor`. Until it has passed, the lock counts as in use for other calls with `at_least`, even if
+            this one has returned, raised or been killed. The call itself is not delayed. `None` or 0 sets no minimum.
         **options: Keyword arguments for the `Lock`, such as `lease`, `blocking_timeout` and `on_lost`.
 
     Returns:
@@ -87,7 +100,7 @@ def locked(
         TypeError: An argument has the wrong type, or the decorated function is a generator function or is `async def`.
         ValueError: An option is out of range, or `key` is malformed or has a field that is not a parameter.
     """
-    factory = LockFactory(Lock, redis, key, skip, options)
+    factory = LockFactory(Lock, redis, key, skip, at_least, options)
 
     def decorate(function: Callable[P, ResultT]) -> Callable[P, object]:
         lock_for = factory.for_function(function, threaded=True)
@@ -95,8 +108,11 @@ def locked(
         @wraps_with_signature(function)
         def wrapper(*args: P.args, **kwargs: P.kwargs) -> object:
             lock, entered = lock_for(*args, **kwargs), False
+            deadline = factory.at_least and factory.at_least.deadline()
             try:
                 with lock:
+                    if factory.at_least and deadline:
+                        run_inline(factory.at_least.start(lock, deadline, THREAD_RUNNER))
                     entered = True
                     result = function(*args, **kwargs)
                     if inspect.iscoroutine(result):

@@ -1,0 +1,69 @@
+"""The minimum time between the starts of two calls of a function with `locked(at_least=...)`.
+
+A call that holds its lock also acquires a second one, whose `timeout` is that time, and leaves it to expire. The server
+then keeps the next call out, whatever becomes of this process, and the first lock still covers a longer job.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from .. import _arguments
+from .._keys import AT_LEAST_SUFFIX
+from .._options import LockOptions
+from .._primitives.deadline import Deadline
+from . import holding, redis_py_lock
+from .redis_py_lock import RedisPyInterface
+from .runner import Runner
+
+
+class AtLeast:
+    """The validated argument. Raises ValueError if `seconds` is out of range or does not fit the lock's `options`."""
+
+    def __init__(
+        self, lock_class: Callable[..., RedisPyInterface], seconds: float, options: LockOptions
+    ) -> None:
+        self._lock_class, self._seconds, self._options = (
+            lock_class,
+            _arguments.ttl("at_least", seconds),
+            options,
+        )
+        if not options.renewed and options.ttl <= min(seconds, options.resolve_wait().timeout):
+            raise ValueError(
+                f"at_least={seconds:g} must be less than timeout={options.ttl:g}, or the lock would expire while a "
+                "call waits. Omit timeout, so that the lock is renewed"
+            )
+
+    def deadline(self) -> Deadline:
+        """Begin the wait of one call, which covers both locks."""
+        return Deadline(self._options.resolve_wait())
+
+    async def start(self, lock: RedisPyInterface, deadline: Deadline, runner: Runner) -> None:
+        """Wait until the holder of `lock` may start, and begin its interval.
+
+        Raises:
+            LockNotAcquiredError: The previous call's interval outlasts the deadline.
+            LockLostError: `lock` was lost meanwhile. No interval begins.
+        """
+        name = lock._arl_binary_name
+        marker = self._lock_class(
+            lock._arl_redis,
+            lock._arl_name + AT_LEAST_SUFFIX if name is None else name + AT_LEAST_SUFFIX.encode(),
+            timeout=self._seconds,
+            blocking_timeout=deadline.time_left(),
+            yield_to_pollers=False,
+        )
+        try:
+            await runner.complete(marker.acquire())
+            if not marker._arl_hold.acquired:
+                cause = f"another call started less than at_least={self._seconds:g} s ago"
+                raise holding.not_acquired_error(lock._arl_redis, lock._arl_name, self._options, cause)
+            if (
+                not self._options.renewed and deadline.wait.timeout
+            ):  # the wait must not shorten the job's timeout
+                await redis_py_lock.reacquire(lock, runner)
+            holding.ensure_held(lock._arl_hold)
+        except BaseException:
+            marker._arl_hold.abandon()
+            raise
+        marker._arl_hold.detach()
