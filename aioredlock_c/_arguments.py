@@ -41,8 +41,6 @@ def reject_unknown(class_name: str, keywords: Iterable[str], *, always_renewed: 
     """
     for keyword in keywords:
         text = f"{class_name}() got an unexpected keyword argument {keyword!r}"
-        if keyword == "blocking" and always_renewed:
-            text += "; for a non-blocking acquire, pass blocking_timeout=0"
         for synonyms, (in_redisson, elsewhere) in _SYNONYMS.items():
             if keyword in synonyms and always_renewed and elsewhere == "timeout":
                 text += (

@@ -7,15 +7,16 @@ import contextvars
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, TypeAlias
 
 from . import _core
 from ._background.callbacks import run_later
 from ._compat.cpython import raised_by_signal_handler
 from ._compat.event_loop import report
 from ._log import log
-from .exceptions import LockLostError
+from .exceptions import LockLostError, Reason
 
+Outcome: TypeAlias = Literal["acquired", "given up", "cancelled", "failed", "released", "unconfirmed", Reason]
 _CALLBACK_FAILED = "a watch_locks callback raised an exception"
 
 
@@ -33,7 +34,7 @@ class LockEvent(NamedTuple):
 
     key: str
     phase: Literal["wait", "hold"]
-    outcome: str
+    outcome: Outcome
     seconds: float
 
 
@@ -85,7 +86,7 @@ class Observation:
         self._released_at: float | None = None
         self._unreported = [True]  # pop() decides atomically between a loss and a release on another thread
 
-    def wait_ended(self, outcome: str) -> None:
+    def wait_ended(self, outcome: Outcome) -> None:
         """Report the wait, and start timing the hold."""
         started_at, self._started_at = self._started_at, time.monotonic()
         self._emit(LockEvent(self._key, "wait", outcome, self._started_at - started_at))
@@ -99,7 +100,7 @@ class Observation:
         """End the hold. The releasing caller reports it, once the outcome is known."""
         self._released_at = time.monotonic()
 
-    def hold_ended(self, outcome: str, ended_at: float | None = None) -> None:
+    def hold_ended(self, outcome: Outcome, ended_at: float | None = None) -> None:
         """Report the hold, unless that has happened already."""
         try:
             self._unreported.pop()
@@ -111,9 +112,9 @@ class Observation:
     def lost(self, error: LockLostError) -> None:
         """Report a loss. This is a loss callback, so it must not block the I/O thread."""
         if not self._threaded:
-            self.hold_ended(str(error.reason))
+            self.hold_ended(error.reason or "unconfirmed")
         elif self._released_at is None:
-            run_later(self.hold_ended, str(error.reason), time.monotonic())
+            run_later(self.hold_ended, error.reason or "unconfirmed", time.monotonic())
 
     def _emit(self, event: LockEvent) -> None:
         for observer in self._observers:

@@ -12,8 +12,8 @@ from redis.exceptions import ResponseError
 
 from . import _core
 from ._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, related_key
-from ._primitives.reader_scripts import DRAIN_READERS, UPDATE_READERS
-from ._transport.queries import FENCE_SCRIPT
+from ._primitives.reader_scripts import DRAIN_READERS, LIST_READERS, UPDATE_READERS
+from ._transport.queries import FENCE_SCRIPT, KEY_TTL
 from ._transport.resp import CAN_RENEW
 
 TAKEN = "somebody else"  # the value of keys that the test has taken, and the ID of the test's reader
@@ -58,6 +58,8 @@ class MemoryStore:
             FENCE_SCRIPT: self._fence,
             UPDATE_READERS.text: self._update_readers,
             DRAIN_READERS.text: self._drain_readers,
+            LIST_READERS.text: lambda writer_key, readers_key: list(self._sets.get(readers_key, ())),
+            KEY_TTL.text: lambda key: ["-2" if self._get(key) is None else "0"],  # no warning about take()
         }
 
     # ---- for the test ----

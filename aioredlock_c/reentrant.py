@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from . import _arguments
-from ._api.aio_base import OnLost, release_hold, watch_for_loss
+from ._api.aio_base import TASK_RUNNER, OnLost, release_hold, watch_for_loss
 from ._api.aio_shared import SharedByTasks
 from ._api.reentrant_base import MultiLockKind, ReadWriteKind, ReentrantBase, RLockKind, reentrant_options
 from ._arguments import LockName, Seconds
@@ -35,14 +35,16 @@ class Reentrant(ReentrantBase[Hold], SharedByTasks[HoldGroup, Hold]):
         super().__init__(redis, names, options, on_lost, mode)
         self._arl_on_lost = on_lost
 
-    async def acquire(self, blocking: bool = True, blocking_timeout: Seconds | None = None) -> Hold | None:
+    async def acquire(
+        self, blocking: bool | None = None, blocking_timeout: Seconds | None = None
+    ) -> Hold | None:
         """Acquire the lock, or re-enter it if the current task already holds it.
 
         The lock stays held until you call `release()` on this object or on the returned `Hold`, even if the task exits.
         Keep a reference to one of the two, because the lock is released when both are garbage collected.
 
         Args:
-            blocking: Whether to wait for the lock.
+            blocking: Whether to wait for the lock. `None` uses the constructor's value.
             blocking_timeout: The maximum number of seconds to wait, for all keys together. Zero does not wait. `None`
                 uses the constructor's value.
 
@@ -75,6 +77,18 @@ class Reentrant(ReentrantBase[Hold], SharedByTasks[HoldGroup, Hold]):
         """
         await release_hold(self._arl_hold_to_release())
 
+    async def locked(self) -> bool:
+        """Check on the server whether the lock is held, by any process.
+
+        Returns:
+            `True` if it is held. For a `MultiLock`, if any of its keys is; each free key costs a round trip. For a
+            `ReadWriteLock`, if this side is, where `write` includes a writer that only waits for the readers to leave.
+
+        Raises:
+            RedisError: The server is unavailable or returned an error.
+        """
+        return await self._arl_is_held(TASK_RUNNER)
+
     def _arl_new_handle(self, hold: HoldGroup) -> Hold:
         handle = Hold(hold, self._arl_options)
         watch_for_loss(hold, self._arl_on_lost, handle)
@@ -86,7 +100,7 @@ class RLock(Reentrant, RLockKind):
 
     Use it as an asynchronous context manager::
 
-        async with RLock(client, "account:1") as hold:
+        async with RLock(client, "lock:account:1") as hold:
             ...
 
     `async with` returns a `Hold`, or raises `LockNotAcquiredError` if the wait ends first. If a lease was lost, the end
@@ -102,6 +116,7 @@ class RLock(Reentrant, RLockKind):
         name: The key on the server, as `str` or `bytes` of up to 64 KiB.
         lease: The TTL, from 0.05 to 1e9 seconds. It is renewed until the lock is released, so it only limits how long a
             crashed holder blocks others.
+        blocking: Whether to wait for the lock. `False` makes a single attempt.
         blocking_timeout: The maximum time to wait, for all steps together. `None` waits indefinitely, even while the
             server is unavailable. Zero does not wait.
         on_lost: What to do if the lease is lost. `None` logs a warning. A function or coroutine function is called as
@@ -134,6 +149,7 @@ class RLock(Reentrant, RLockKind):
         name: LockName,
         *,
         lease: Seconds = DEFAULT_TTL,
+        blocking: bool = True,
         blocking_timeout: Seconds | None = None,
         on_lost: OnLost[Hold] = None,
         stall_limit: Seconds = DEFAULT_STALL_LIMIT,
@@ -142,7 +158,14 @@ class RLock(Reentrant, RLockKind):
         **unknown: Never,
     ) -> None:
         options = reentrant_options(
-            self, unknown, lease, blocking_timeout, raise_on_release_error, yield_to_pollers, stall_limit
+            self,
+            unknown,
+            blocking,
+            lease,
+            blocking_timeout,
+            raise_on_release_error,
+            yield_to_pollers,
+            stall_limit,
         )
         super().__init__(redis, [_arguments.lock_name(name)], options, on_lost, "exclusive")
 
@@ -152,7 +175,7 @@ class MultiLock(Reentrant, MultiLockKind):
 
     Use it as an asynchronous context manager::
 
-        async with MultiLock(client, ["account:1", "account:2"]) as hold:
+        async with MultiLock(client, ["lock:account:1", "lock:account:2"]) as hold:
             ...
 
     `async with` returns a `Hold`, or raises `LockNotAcquiredError` if the wait ends first. If a lease was lost, the end
@@ -168,6 +191,7 @@ class MultiLock(Reentrant, MultiLockKind):
         names: An iterable of keys, each `str` or `bytes`, in any order. Duplicates are ignored.
         lease: The TTL, from 0.05 to 1e9 seconds. It is renewed until the lock is released, so it only limits how long a
             crashed holder blocks others.
+        blocking: Whether to wait for the lock. `False` makes a single attempt.
         blocking_timeout: The maximum time to wait, for all steps together. `None` waits indefinitely, even while the
             server is unavailable. Zero does not wait.
         on_lost: What to do if the lease is lost. `None` logs a warning. A function or coroutine function is called as
@@ -200,6 +224,7 @@ class MultiLock(Reentrant, MultiLockKind):
         names: Iterable[LockName],
         *,
         lease: Seconds = DEFAULT_TTL,
+        blocking: bool = True,
         blocking_timeout: Seconds | None = None,
         on_lost: OnLost[Hold] = None,
         stall_limit: Seconds = DEFAULT_STALL_LIMIT,
@@ -208,7 +233,14 @@ class MultiLock(Reentrant, MultiLockKind):
         **unknown: Never,
     ) -> None:
         options = reentrant_options(
-            self, unknown, lease, blocking_timeout, raise_on_release_error, yield_to_pollers, stall_limit
+            self,
+            unknown,
+            blocking,
+            lease,
+            blocking_timeout,
+            raise_on_release_error,
+            yield_to_pollers,
+            stall_limit,
         )
         super().__init__(redis, _arguments.lock_names(names), options, on_lost, "exclusive")
 
@@ -218,7 +250,7 @@ class ReadWriteLock(ReadWriteKind):
 
     Its attributes `read` and `write` are reentrant locks and asynchronous context managers::
 
-        catalog = ReadWriteLock(client, "catalog")
+        catalog = ReadWriteLock(client, "lock:catalog")
 
         async with catalog.read as hold:
             ...
@@ -235,6 +267,7 @@ class ReadWriteLock(ReadWriteKind):
         name: The writer's key on the server, as `str` or `bytes`. The other keys are derived from it.
         lease: The TTL, from 0.05 to 1e9 seconds. It is renewed until the lock is released, so it only limits how long a
             crashed holder blocks others.
+        blocking: Whether to wait for the lock. `False` makes a single attempt.
         blocking_timeout: The maximum time to wait, for all steps together. `None` waits indefinitely, even while the
             server is unavailable. Zero does not wait.
         on_lost: What to do if the lease is lost. `None` logs a warning. A function or coroutine function is called as
@@ -254,7 +287,7 @@ class ReadWriteLock(ReadWriteKind):
             tag.
 
     Attributes:
-        read: The shared lock. It has the `acquire()` and `release()` methods of an `RLock`.
+        read: The shared lock. It has the `acquire()`, `release()` and `locked()` methods of an `RLock`.
         write: The exclusive lock, with the same methods.
         redis: The client.
         name: The writer's key, as `str`.
@@ -269,6 +302,7 @@ class ReadWriteLock(ReadWriteKind):
         name: LockName,
         *,
         lease: Seconds = DEFAULT_TTL,
+        blocking: bool = True,
         blocking_timeout: Seconds | None = None,
         on_lost: OnLost[Hold] = None,
         stall_limit: Seconds = DEFAULT_STALL_LIMIT,
@@ -277,7 +311,14 @@ class ReadWriteLock(ReadWriteKind):
         **unknown: Never,
     ) -> None:
         options = reentrant_options(
-            self, unknown, lease, blocking_timeout, raise_on_release_error, yield_to_pollers, stall_limit
+            self,
+            unknown,
+            blocking,
+            lease,
+            blocking_timeout,
+            raise_on_release_error,
+            yield_to_pollers,
+            stall_limit,
         )
         names = [_arguments.lock_name(name)]
         self.read = Reentrant(redis, names, options, on_lost, "read")
@@ -288,8 +329,12 @@ class ReadWriteLock(ReadWriteKind):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} name={self.name!r}>"
 
-    if not TYPE_CHECKING:  # a type checker reports this mistake better without them
+    if not TYPE_CHECKING:
+        # `mock.create_autospec` sees only the attributes of the class, and turns a class into an instance's mock.
+        read = write = Reentrant
+        redis, name = None, ""
 
+        # A type checker reports this mistake better without these methods.
         def __aenter__(self, *arguments: object) -> None:
             """Raise `TypeError`: the context managers are `read` and `write`."""
             raise TypeError(

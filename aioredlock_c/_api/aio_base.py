@@ -197,13 +197,9 @@ class BaseLock(_core.Lock):
         return self._arl_hold.uuid
 
     def __repr__(self) -> str:
-        name = type(self).__name__
-        try:
-            remaining = self.remaining()
-            state = f"held remaining={remaining:.2f}s" if remaining > 0 else "not held"
-            return f"<{name} key={self._arl_key!r} {state}>"
-        except AttributeError:
-            return f"<{name} not initialized>"
+        if not hasattr(self, "_arl_key"):
+            return f"<{type(self).__name__} not initialized>"
+        return f"<{type(self).__name__} key={self._arl_key!r} {holding.state_text(self.remaining())}>"
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> NoReturn:
         raise TypeError(

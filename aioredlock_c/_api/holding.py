@@ -68,6 +68,11 @@ def report_release(hold: AnyHold) -> None:
         hold.observation.hold_ended(hold.reason or ("released" if confirmed else "unconfirmed"))
 
 
+def state_text(remaining: float) -> str:
+    """Describe a lease for a `repr`."""
+    return f"held remaining={remaining:.2f}s" if remaining > 0 else "not held"
+
+
 def take_over_permit(hold: KeyHold) -> bool:
     """Return whether this is a semaphore's unreleased permit, which a `with` block uses instead of acquiring.
 

@@ -20,10 +20,12 @@ from .. import _arguments
 from .._arguments import LockName, Seconds
 from .._options import LockOptions, WaitLimit, WaitPolicy, lock_options
 from .._primitives.hold import NOT_HELD, KeyHold
+from .._session.long_waits import log_key_without_ttl
 from .._transport.clients import Client
 from .._transport.detect import effective_client, encoding_of, pools_of
-from .._transport.queries import key_value
-from ..exceptions import LockError, LockNotOwnedError, lock_error
+from .._transport.queries import key_has_no_ttl, key_value
+from .._transport.redis_py import errors_of
+from ..exceptions import LockError, LockNotOwnedError, error_class, lock_error
 from . import holding
 from .runner import Runner
 
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 GivenT = TypeVar("GivenT")
 _UNSET = object()
+LONG_WAIT = 2.0  # seconds of polling with a user token, after which the TTL of the key is checked
 
 # What a subclass, an assignment or a mock can replace, by the step that it changes.
 RELEASE_SCRIPT = ("lua_release", "LUA_RELEASE_SCRIPT")
@@ -241,16 +244,40 @@ def _required_token(lock: RedisPyInterface) -> bytes:
     return token
 
 
+async def run_step(lock: RedisPyInterface, runner: Runner, step: Callable[[], object]) -> None:
+    """Run one of redis-py's `do_*` methods, and raise errors that users of valkey-py can catch too."""
+    try:
+        await runner.complete(step())
+    except LockNotOwnedError as error:
+        kind = error_class(LockNotOwnedError, lock._arl_redis)
+        if type(error) is not LockNotOwnedError or kind is LockNotOwnedError:
+            raise
+        converted = kind(*error.args)
+        vars(converted).update(vars(error))
+        raise converted from None
+
+
 class Polling:
     """The schedule of an acquire with a user token, which cannot join the queue."""
 
     def __init__(self, options: LockOptions, wait: WaitPolicy, sleep: Seconds | None) -> None:
         self.interval = options.sleep if sleep is None else _arguments.finite_seconds("sleep", sleep)
+        self._check_ttl_at = time.monotonic() + LONG_WAIT
         self._deadline = -math.inf if wait.limit is WaitLimit.ONE_ATTEMPT else time.monotonic() + wait.timeout
 
     def has_time(self) -> bool:
         """Return whether another attempt, one interval from now, is within the timeout."""
         return time.monotonic() + self.interval <= self._deadline
+
+    async def explain_long_wait(self, lock: RedisPyInterface, runner: Runner) -> None:
+        """Log once if the wait is long and the key never expires."""
+        if time.monotonic() >= self._check_ttl_at:
+            self._check_ttl_at = math.inf
+            with contextlib.suppress(errors_of(type(lock._arl_redis)).ResponseError):  # by an ACL
+                if await runner.query(
+                    lock._arl_redis, key_has_no_ttl(lock._arl_binary_name or lock._arl_name)
+                ):
+                    log_key_without_ttl(lock._arl_name)
 
 
 # ---- the methods ----
@@ -293,11 +320,13 @@ def _finish_release(lock: RedisPyInterface, token: bytes, hold: KeyHold | None) 
         holding.report_release(hold)
 
 
-async def release_by_script(hold: KeyHold, runner: Runner, run_script: Callable[[], object]) -> None:
+async def release_by_script(
+    lock: RedisPyInterface, hold: KeyHold, runner: Runner, run_script: Callable[[], object]
+) -> None:
     """Release a hold with the application's own `lua_release`."""
     hold.open = False  # stop trusting the lease before the key is deleted
     try:
-        await runner.complete(run_script())
+        await run_step(lock, runner, run_script)
     except LockNotOwnedError:
         if hold.reason is not None:
             raise hold.loss_error() from None
@@ -354,10 +383,10 @@ async def change_ttl_by_script(
     """Run code that changes the key's TTL, and make the lease follow: the key may now expire sooner."""
     hold = hold_with(lock, lock._arl_token())
     if hold is None:
-        return await runner.complete(run_script())
+        return await run_step(lock, runner, run_script)
     holding.ensure_held(hold)
     try:
-        await runner.complete(run_script())
+        await run_step(lock, runner, run_script)
     except Exception:  # the script may have run nevertheless
         await runner.on_loop(hold.verify)
         raise

@@ -15,11 +15,12 @@ from .._primitives.hold import KeyHold
 from .._primitives.hold_group import Algorithm, HoldGroup
 from .._primitives.mutex import Mutex
 from .._primitives.owners import Caller, Mode
-from .._primitives.read_write import ReadWrite, check_supported
+from .._primitives.read_write import ReadWrite, check_supported, has_readers
 from .._primitives.read_write_holds import ReaderHold
 from .._transport.clients import Client
 from .._transport.detect import pools_of
 from .._transport.prefixes import decoded
+from .._transport.queries import key_exists
 from ..exceptions import LockError, LockNotAcquiredError, lock_error
 from . import holding
 from .hold_table import HandleT, HoldTable
@@ -32,6 +33,7 @@ NAMES_SHOWN = 3  # of a MultiLock, in messages and events
 def reentrant_options(
     lock: object,
     unknown: Mapping[str, object],
+    blocking: bool,
     lease: Seconds | None,
     blocking_timeout: Seconds | None,
     raise_on_release_error: bool,
@@ -40,13 +42,23 @@ def reentrant_options(
 ) -> LockOptions:
     """Validate the keyword arguments of `lock`'s constructor. Raises TypeError or ValueError."""
     _arguments.reject_unknown(type(lock).__name__, unknown, always_renewed=True)
+    _check_blocking(blocking)
     return lock_options(
+        blocking=blocking is not False,
         lease=lease,
         blocking_timeout=_arguments.wait_timeout(blocking_timeout),
         raise_on_release_error=raise_on_release_error,
         stall_limit=stall_limit,
         yield_to_pollers=yield_to_pollers,
     )
+
+
+def _check_blocking(blocking: object) -> None:
+    if blocking is not None and not isinstance(blocking, bool):
+        raise TypeError(
+            f"blocking must be True or False, not {type(blocking).__name__}: "
+            "use blocking_timeout=... to limit the wait"
+        )
 
 
 class RLockKind:
@@ -72,6 +84,7 @@ class _NotCopyable:
 class ReentrantBase(SharedBase[HoldGroup, HandleT], _NotCopyable):
     """An RLock, a MultiLock, or one side of a ReadWriteLock."""
 
+    names: tuple[str, ...] = ()
     _arl_part_of: type | None = None  # the class of that ReadWriteLock
 
     def __init__(
@@ -93,11 +106,7 @@ class ReentrantBase(SharedBase[HoldGroup, HandleT], _NotCopyable):
         return f"<{kind} name={self.name!r}>"
 
     def _arl_wait(self, blocking: bool | None, blocking_timeout: Seconds | None) -> WaitPolicy:
-        if blocking is not None and not isinstance(blocking, bool):
-            raise TypeError(
-                f"blocking must be True or False, not {type(blocking).__name__}: "
-                "use blocking_timeout=... to limit the wait"
-            )
+        _check_blocking(blocking)
         return self._arl_options.resolve_wait(blocking, _arguments.wait_timeout(blocking_timeout))
 
     def _arl_names(self) -> Sequence[str | bytes]:
@@ -126,6 +135,16 @@ class ReentrantBase(SharedBase[HoldGroup, HandleT], _NotCopyable):
                     part.in_block, part.scope, part.caller = in_block, scope, caller.ref
                     self._arl_key_acquired(part)
         return group
+
+    async def _arl_is_held(self, runner: Runner) -> bool:
+        """Implement `locked()`."""
+        if self._arl_mode == "read":
+            key = await self._arl_server_key(self._arl_given_names[0], runner)
+            return await runner.on_loop(functools.partial(has_readers, self.redis, key))
+        for name in self._arl_given_names:
+            if await runner.query(self.redis, key_exists(name)):
+                return True
+        return False
 
     def _arl_key_acquired(self, hold: KeyHold) -> None:
         """Let the form register a new key."""
@@ -190,10 +209,7 @@ class HoldBase(_NotCopyable):
         holding.ensure_held(self._arl_group, seconds)
 
     def __repr__(self) -> str:
-        remaining = self.remaining()
-        return f"<Hold name={self.name!r} " + (
-            f"held remaining={remaining:.2f}s>" if remaining > 0 else "not held>"
-        )
+        return f"<Hold name={self.name!r} {holding.state_text(self.remaining())}>"
 
     async def _arl_fence(self, name: LockName | None, runner: Runner) -> int:
         group, holds = self._arl_group, self._arl_group.holds

@@ -16,9 +16,8 @@ from .._primitives.hold import KeyHold
 from .._primitives.owners import Caller
 from .._primitives.protocols import Primitive
 from .._transport.clients import Client
-from .._transport.detect import effective_client, may_rewrite_keys, pools_of
-from .._transport.prefixes import decoded
-from .._transport.queries import key_exists, written_key
+from .._transport.detect import pools_of
+from .._transport.queries import key_exists
 from ..exceptions import LockError, LockNotAcquiredError, lock_error
 from .hold_table import HandleT, PermitTable
 from .holding import not_acquired_error
@@ -29,6 +28,7 @@ from .shared_base import SharedBase
 class SemaphoreBase(SharedBase[KeyHold, HandleT]):
     """One lock per permit, so every guarantee of a lock holds for each permit."""
 
+    limit = 0
     _arl_table: PermitTable[HandleT]
 
     def __init__(self, redis: Client, name: str, limit: SupportsIndex, options: LockOptions) -> None:
@@ -65,8 +65,8 @@ class SemaphoreBase(SharedBase[KeyHold, HandleT]):
         held_here, server_name = self._arl_table.held_names(), self.name
         if len(held_here) >= self.limit:
             return True
-        if self.limit > MAX_WITHOUT_BOARD and may_rewrite_keys(effective_client(self.redis)):
-            server_name = decoded(self.redis, await runner.query(self.redis, written_key(self.name)))
+        if self.limit > MAX_WITHOUT_BOARD:
+            server_name = await self._arl_server_key(self.name, runner)
         permits = self._arl_permits(server_name)
         board = Board.of(permits)
         first = 1 if board is None else await runner.on_loop(board.peek)

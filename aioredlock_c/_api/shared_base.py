@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar, Generic
+from typing import TYPE_CHECKING, ClassVar, Generic
 
 from .._compat.frames import Scope
 from .._options import LockOptions, WaitPolicy
 from .._primitives.owners import Caller
 from .._transport.clients import Client
+from .._transport.detect import effective_client, may_rewrite_keys
+from .._transport.prefixes import decoded
+from .._transport.queries import written_key
 from ..exceptions import LockError, LockNotAcquiredError
 from .hold_table import Entry, HandleT, HoldT, HoldTable
+from .runner import Runner
 
 
 class SharedBase(Generic[HoldT, HandleT]):
@@ -23,7 +27,9 @@ class SharedBase(Generic[HoldT, HandleT]):
     """
 
     redis: Client
-    name: str
+    name = ""
+    if not TYPE_CHECKING:  # `mock.create_autospec` sees only the attributes of the class
+        redis = None
     _arl_threaded: ClassVar[bool]
     _arl_options: LockOptions
     _arl_table: HoldTable[HoldT, HandleT]
@@ -46,6 +52,12 @@ class SharedBase(Generic[HoldT, HandleT]):
             handle = self._arl_new_handle(entry.hold)
             self._arl_table.set_handle(entry, handle)
         return handle
+
+    async def _arl_server_key(self, name: str | bytes, runner: Runner) -> str:
+        """Return the key that the server receives for a name, for a query."""
+        if may_rewrite_keys(effective_client(self.redis)):
+            name = await runner.query(self.redis, written_key(name))
+        return decoded(self.redis, name)
 
     # ---- provided by subclasses ----
 

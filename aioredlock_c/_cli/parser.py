@@ -6,6 +6,7 @@ import argparse
 import re
 from typing import NoReturn
 
+from .. import __version__
 from .output import escape
 from .urls import SCHEMES
 
@@ -36,6 +37,7 @@ def positive(text: str) -> int:
 
 def _build_parser() -> _Parser:
     parser = _Parser(prog="python -m aioredlock_c", description="Inspect, force-release and try out locks.")
+    parser.add_argument("--version", action="version", version=f"aioredlock_c {__version__}")
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
 
     demo = commands.add_parser(

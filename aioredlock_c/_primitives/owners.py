@@ -45,6 +45,7 @@ class Holdings:
 
     def __init__(self, task: asyncio.Task[object] | None = None) -> None:
         self.ref: CallerRef = weakref.ref(self if task is None else task)
+        hash(self.ref)  # a weak reference has a hash only if that was computed while its target lived
 
     def find(self, mutex: Mutex, mode: Mode) -> InnerHold | None:
         """Return the owner's unreleased hold of a lock. It may have been lost."""

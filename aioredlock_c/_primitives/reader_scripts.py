@@ -1,4 +1,4 @@
-"""The Lua scripts of ReadWriteLock. Both take the writer's key and the set of readers, so a proxy routes them alike.
+"""The Lua scripts of ReadWriteLock. Each takes the writer's key and the set of readers, so a proxy routes them alike.
 
 No script may judge a reader by a key outside KEYS. While a cluster slot migrates, that key can be on the other node.
 """
@@ -41,3 +41,6 @@ local results = redis.call('SRANDMEMBER', readers_key, MAX_READERS)
 table.insert(results, 1, 1)
 return results
 """)
+
+# Every ID in the set, for `locked()`. SMEMBERS would need one more permission.
+LIST_READERS = Script("return redis.call('SRANDMEMBER', KEYS[2], '2147483647')")

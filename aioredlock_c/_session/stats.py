@@ -7,18 +7,37 @@ import threading
 import warnings
 import weakref
 from collections import Counter
-from typing import Literal
+from typing import Literal, TypedDict, cast
 
 from .._compat.event_loop import running_loop
 from .._core import Session, _fork_generation, _sessions
 from .._transport.detect import effective_client, is_blocking, pools_of
 from .._transport.redis_py import pool_or_client
 
+
+class LockStats(TypedDict):
+    """The type of the `dict` that `stats()` returns, which describes its items."""
+
+    acquired: int
+    handed_off: int
+    granted: int
+    released: int
+    given_up: int
+    waiting_now: int
+    queued_now: int
+    held_now: int
+    tries: int
+    polled: int
+    renewals: int
+    standby_renewals: int
+    lost: int
+    reconnects: int
+    bytes_in: int
+    bytes_out: int
+    renewed_elsewhere: int
+
+
 _GAUGES = ("waiting_now", "queued_now", "held_now")
-_NAMES = (
-    *("acquired", "handed_off", "granted", "released", "given_up", *_GAUGES, "tries", "polled", "renewals"),
-    *("standby_renewals", "lost", "reconnects", "bytes_in", "bytes_out"),
-)
 
 # The counters of closed sessions and of tallies, by pool and then by loop. The total over all loops has the pool as
 # its second key.
@@ -96,7 +115,7 @@ def has_waiting_tally(loop: asyncio.AbstractEventLoop) -> bool:
     return any(tally.loop is loop and tally.gauge == "waiting_now" for tally in tallies)
 
 
-def stats(redis: object) -> dict[str, int]:
+def stats(redis: object) -> LockStats:
     """Return the lock statistics of a client's connection pool, without I/O.
 
     On a running event loop, the result covers that loop. Elsewhere, and for synchronous clients, it covers all loops
@@ -136,7 +155,7 @@ def stats(redis: object) -> dict[str, int]:
         TypeError: The client is not supported.
     """
     loop = None if is_blocking(redis) else running_loop()
-    total = Counter(dict.fromkeys(_NAMES, 0))
+    total = Counter(dict.fromkeys(LockStats.__annotations__, 0))
     own_pool = pool_or_client(effective_client(redis))  # on a cluster, the sessions belong to its nodes
     for pool in {*pools_of(redis, is_blocking(redis)), own_pool}:
         with _mutex():
@@ -148,7 +167,7 @@ def stats(redis: object) -> dict[str, int]:
         counted_here = tally.pool is own_pool and loop in (None, tally.loop)
         if counted_here and tally.generation == _fork_generation() and (gauge := tally.gauge):
             total[gauge] += 1
-    return _Stats(total, renewed_elsewhere=total["standby_renewals"])
+    return cast(LockStats, _Stats(total, renewed_elsewhere=total["standby_renewals"]))
 
 
 def remember(session: Session) -> None:

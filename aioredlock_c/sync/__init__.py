@@ -13,7 +13,10 @@ raises `RuntimeError`.
 """
 
 from .._session.protection import protect_locks
+from .._session.stats import LockStats, stats
 from ..exceptions import LockError, LockLostError, LockNotAcquiredError, LockNotOwnedError
+from ..owner import label_locks
+from ..watching import LockEvent, watch_locks
 from .decorator import locked
 from .hold import Hold
 from .lock import Lock
@@ -24,13 +27,18 @@ __all__ = [
     "Hold",
     "Lock",
     "LockError",
+    "LockEvent",
     "LockLostError",
     "LockNotAcquiredError",
     "LockNotOwnedError",
+    "LockStats",
     "MultiLock",
     "RLock",
     "ReadWriteLock",
     "Semaphore",
+    "label_locks",
     "locked",
     "protect_locks",
+    "stats",
+    "watch_locks",
 ]

@@ -22,6 +22,7 @@ from .._compat.frames import Scope, scope_of
 from .._compat.introspection import hide_var_keywords
 from .._core import SignalGuard
 from .._events import observe
+from .._log import log
 from .._options import LockOptions, WaitPolicy, lock_options
 from .._portal.call import Call
 from .._portal.exit import release_at_exit
@@ -172,7 +173,8 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         object is garbage collected or the thread exits (unless `thread_local` is `False`).
 
         Args:
-            sleep: The seconds between attempts when `token` is given.
+            sleep: The seconds between attempts when `token` is given. It comes first, as in redis-py, so
+                `acquire(False)` waits.
             blocking: Whether to wait for the lock. `False` makes a single attempt.
             blocking_timeout: The maximum number of seconds to wait. Zero or less makes a single attempt.
             token: Your own value for the key, so that another process can release the lock. `None` generates one. With
@@ -188,6 +190,8 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             TypeError: A duration has the wrong type, or `token` is given for a client under `protect_locks()`.
             RedisError: The server returned an error, or was unavailable until the wait ended.
         """
+        if sleep is False and blocking is None and token is None:
+            _warn_of_false_sleep()
         wait = self._arl_options.resolve_wait(blocking, blocking_timeout)
         return self._arl_guarded_acquire(wait, token, sleep) is True
 
@@ -319,6 +323,11 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         """
         return owner_in(query(self._arl_redis, key_value(self._arl_binary_name or self._arl_name)))
 
+    def __repr__(self) -> str:
+        if not hasattr(self, "local") or not hasattr(self, "_arl_blocks"):
+            return f"<{type(self).__name__} not initialized>"
+        return f"<{type(self).__name__} key={self._arl_name!r} {holding.state_text(self.remaining())}>"
+
     # ---- redis-py's steps, for subclasses and for callers that know a token ----
 
     def do_acquire(self, token: str | bytes) -> bool:
@@ -353,12 +362,12 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         hold = redis_py_lock.hold_with(self, expected_token)
         run_script = functools.partial(RedisPyLock.do_release, self, expected_token)  # type: ignore[arg-type]
         if hold is None:
-            return run_script()
+            return run_inline(redis_py_lock.run_step(self, THREAD_RUNNER, run_script))
         if hold.options.renewed:  # a local hand-off passes its token to the next holder
             self._arl_clear_token(hold.value)
         self._arl_forget(hold, keep_token=True)
         if self._arl_replaces(*RELEASE_SCRIPT):
-            run_inline(redis_py_lock.release_by_script(hold, THREAD_RUNNER, run_script))
+            run_inline(redis_py_lock.release_by_script(self, hold, THREAD_RUNNER, run_script))
         else:
             release_hold(hold)
 
@@ -530,6 +539,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             progress.token = None
             if not polling.has_time():
                 return False
+            run_inline(polling.explain_long_wait(self, THREAD_RUNNER))
             time.sleep(polling.interval)
         progress.token = self.local.token = token
         return True
@@ -627,6 +637,14 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             self._arl_begin_exit(progress, scope_of(self, sys._getframe().f_back, threaded=True))
         self._arl_recover_release(progress)
         self._arl_end_exit(progress)
+
+
+@functools.cache
+def _warn_of_false_sleep() -> None:
+    log.warning(
+        "acquire(False) sets `sleep`, as in redis-py, and waits for the lock. For a single attempt, "
+        "write acquire(blocking=False)"
+    )
 
 
 def _abandon(hold: KeyHold | None) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from .. import _arguments
 from .._api import holding
 from .._api.reentrant_base import MultiLockKind, ReadWriteKind, ReentrantBase, RLockKind, reentrant_options
+from .._api.sync_base import THREAD_RUNNER, run_inline
 from .._api.sync_shared import SharedByThreads
 from .._arguments import LockName, Seconds
 from .._compat.introspection import hide_var_keywords
@@ -42,14 +43,14 @@ class Reentrant(ReentrantBase[Hold], SharedByThreads[HoldGroup, Hold]):
         super().__init__(redis, names, options, on_lost, mode)
         self._arl_on_lost = on_lost
 
-    def acquire(self, blocking: bool = True, blocking_timeout: Seconds | None = None) -> Hold | None:
+    def acquire(self, blocking: bool | None = None, blocking_timeout: Seconds | None = None) -> Hold | None:
         """Acquire the lock, or re-enter it if the current thread already holds it.
 
         The lock stays held until you call `release()` on this object or on the returned `Hold`, even if the thread
         exits. Keep a reference to one of the two, because the lock is released when both are garbage collected.
 
         Args:
-            blocking: Whether to wait for the lock.
+            blocking: Whether to wait for the lock. `None` uses the constructor's value.
             blocking_timeout: The maximum number of seconds to wait, for all keys together. Zero does not wait. `None`
                 uses the constructor's value.
 
@@ -65,6 +66,18 @@ class Reentrant(ReentrantBase[Hold], SharedByThreads[HoldGroup, Hold]):
             RedisError: The server returned an error, or was unavailable until the wait ended.
         """
         return self._arl_guarded_acquire(self._arl_wait(blocking, blocking_timeout))
+
+    def locked(self) -> bool:
+        """Check on the server whether the lock is held, by any process.
+
+        Returns:
+            `True` if it is held. For a `MultiLock`, if any of its keys is; each free key costs a round trip. For a
+            `ReadWriteLock`, if this side is, where `write` includes a writer that only waits for the readers to leave.
+
+        Raises:
+            RedisError: The server is unavailable or returned an error.
+        """
+        return run_inline(self._arl_is_held(THREAD_RUNNER))
 
     def _arl_key_acquired(self, hold: KeyHold) -> None:
         release_at_exit(hold)
@@ -84,7 +97,7 @@ class RLock(Reentrant, RLockKind):
 
     Use it as a context manager::
 
-        with RLock(client, "account:1") as hold:
+        with RLock(client, "lock:account:1") as hold:
             ...
 
     `with` returns a `Hold`, or raises `LockNotAcquiredError` if the wait ends first. If a lease was lost, the end of
@@ -100,6 +113,7 @@ class RLock(Reentrant, RLockKind):
         name: The key on the server, as `str` or `bytes` of up to 64 KiB.
         lease: The TTL, from 0.05 to 1e9 seconds. It is renewed until the lock is released, so it only limits how long a
             crashed holder blocks others.
+        blocking: Whether to wait for the lock. `False` makes a single attempt.
         blocking_timeout: The maximum time to wait, for all steps together. `None` waits indefinitely, even while the
             server is unavailable. Zero does not wait.
         on_lost: What to do if the lease is lost. `None` logs a warning. A function is called as `on_lost(hold, error)`
@@ -128,6 +142,7 @@ class RLock(Reentrant, RLockKind):
         name: LockName,
         *,
         lease: Seconds = DEFAULT_TTL,
+        blocking: bool = True,
         blocking_timeout: Seconds | None = None,
         on_lost: OnLost = None,
         raise_on_release_error: bool = True,
@@ -135,7 +150,7 @@ class RLock(Reentrant, RLockKind):
         **unknown: Never,
     ) -> None:
         options = reentrant_options(
-            self, unknown, lease, blocking_timeout, raise_on_release_error, yield_to_pollers
+            self, unknown, blocking, lease, blocking_timeout, raise_on_release_error, yield_to_pollers
         )
         super().__init__(redis, [_arguments.lock_name(name)], options, on_lost, "exclusive")
 
@@ -145,7 +160,7 @@ class MultiLock(Reentrant, MultiLockKind):
 
     Use it as a context manager::
 
-        with MultiLock(client, ["account:1", "account:2"]) as hold:
+        with MultiLock(client, ["lock:account:1", "lock:account:2"]) as hold:
             ...
 
     `with` returns a `Hold`, or raises `LockNotAcquiredError` if the wait ends first. If a lease was lost, the end of
@@ -161,6 +176,7 @@ class MultiLock(Reentrant, MultiLockKind):
         names: An iterable of keys, each `str` or `bytes`, in any order. Duplicates are ignored.
         lease: The TTL, from 0.05 to 1e9 seconds. It is renewed until the lock is released, so it only limits how long a
             crashed holder blocks others.
+        blocking: Whether to wait for the lock. `False` makes a single attempt.
         blocking_timeout: The maximum time to wait, for all steps together. `None` waits indefinitely, even while the
             server is unavailable. Zero does not wait.
         on_lost: What to do if the lease is lost. `None` logs a warning. A function is called as `on_lost(hold, error)`
@@ -189,6 +205,7 @@ class MultiLock(Reentrant, MultiLockKind):
         names: Iterable[LockName],
         *,
         lease: Seconds = DEFAULT_TTL,
+        blocking: bool = True,
         blocking_timeout: Seconds | None = None,
         on_lost: OnLost = None,
         raise_on_release_error: bool = True,
@@ -196,7 +213,7 @@ class MultiLock(Reentrant, MultiLockKind):
         **unknown: Never,
     ) -> None:
         options = reentrant_options(
-            self, unknown, lease, blocking_timeout, raise_on_release_error, yield_to_pollers
+            self, unknown, blocking, lease, blocking_timeout, raise_on_release_error, yield_to_pollers
         )
         super().__init__(redis, _arguments.lock_names(names), options, on_lost, "exclusive")
 
@@ -206,7 +223,7 @@ class ReadWriteLock(ReadWriteKind):
 
     Its attributes `read` and `write` are reentrant locks and context managers::
 
-        catalog = ReadWriteLock(client, "catalog")
+        catalog = ReadWriteLock(client, "lock:catalog")
 
         with catalog.read as hold:
             ...
@@ -224,6 +241,7 @@ class ReadWriteLock(ReadWriteKind):
         name: The writer's key on the server, as `str` or `bytes`. The other keys are derived from it.
         lease: The TTL, from 0.05 to 1e9 seconds. It is renewed until the lock is released, so it only limits how long a
             crashed holder blocks others.
+        blocking: Whether to wait for the lock. `False` makes a single attempt.
         blocking_timeout: The maximum time to wait, for all steps together. `None` waits indefinitely, even while the
             server is unavailable. Zero does not wait.
         on_lost: What to do if the lease is lost. `None` logs a warning. A function is called as `on_lost(hold, error)`
@@ -239,7 +257,7 @@ class ReadWriteLock(ReadWriteKind):
             tag.
 
     Attributes:
-        read: The shared lock. It has the `acquire()` and `release()` methods of an `RLock`.
+        read: The shared lock. It has the `acquire()`, `release()` and `locked()` methods of an `RLock`.
         write: The exclusive lock, with the same methods.
         redis: The client.
         name: The writer's key, as `str`.
@@ -254,6 +272,7 @@ class ReadWriteLock(ReadWriteKind):
         name: LockName,
         *,
         lease: Seconds = DEFAULT_TTL,
+        blocking: bool = True,
         blocking_timeout: Seconds | None = None,
         on_lost: OnLost = None,
         raise_on_release_error: bool = True,
@@ -261,7 +280,7 @@ class ReadWriteLock(ReadWriteKind):
         **unknown: Never,
     ) -> None:
         options = reentrant_options(
-            self, unknown, lease, blocking_timeout, raise_on_release_error, yield_to_pollers
+            self, unknown, blocking, lease, blocking_timeout, raise_on_release_error, yield_to_pollers
         )
         names = [_arguments.lock_name(name)]
         self.read = Reentrant(redis, names, options, on_lost, "read")
@@ -272,8 +291,12 @@ class ReadWriteLock(ReadWriteKind):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} name={self.name!r}>"
 
-    if not TYPE_CHECKING:  # a type checker reports this mistake better without them
+    if not TYPE_CHECKING:
+        # `mock.create_autospec` sees only the attributes of the class, and turns a class into an instance's mock.
+        read = write = Reentrant
+        redis, name = None, ""
 
+        # A type checker reports this mistake better without these methods.
         def __enter__(self, *arguments: object) -> None:
             """Raise `TypeError`: the context managers are `read` and `write`."""
             raise TypeError("Choose a side of the ReadWriteLock: `with lock.read` or `with lock.write`")

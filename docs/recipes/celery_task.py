@@ -19,7 +19,7 @@ redis = Redis.from_url(URL)
 )
 def import_orders(self: Task, shop: str) -> None:
     try:
-        with Lock(redis, f"import-{shop}", blocking_timeout=5) as lock:
+        with Lock(redis, f"lock:import:{shop}", blocking_timeout=5) as lock:
             for page in range(5):
                 time.sleep(0.1)  # fetch a page
                 lock.ensure_held(2)  # raises unless 2 s of the lease are left

@@ -23,7 +23,7 @@ def change(sql: str, *values: int) -> None:
 
 
 async def deposit(redis: Redis, amount: int) -> None:
-    async with Lock(redis, "account-17") as lock:
+    async with Lock(redis, "lock:account:17") as lock:
         number = await lock.fence()
         # 1. Claim the row with the fencing token. This shuts out all earlier holders.
         change("UPDATE account SET fence = ? WHERE id = 17 AND fence < ?", number, number)

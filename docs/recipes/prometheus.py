@@ -31,8 +31,8 @@ class LockCollector:
         values = stats(redis)
         for name in ("lost", "standby_renewals", "reconnects", "given_up", "acquired"):
             yield CounterMetricFamily(f"locks_{name}", "See aioredlock_c.stats()", values[name])
-        for name in ("waiting_now", "held_now"):
-            yield GaugeMetricFamily(f"locks_{name}", "See aioredlock_c.stats()", values[name])
+        for gauge in ("waiting_now", "held_now"):
+            yield GaugeMetricFamily(f"locks_{gauge}", "See aioredlock_c.stats()", values[gauge])
 
 
 stop_watching = watch_locks(observe)

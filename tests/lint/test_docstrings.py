@@ -21,7 +21,7 @@ MODULES = (aioredlock_c, sync, testing, exceptions, holders, base, demo)
 CONTEXT_MANAGER = ("__enter__", "__exit__", "__aenter__", "__aexit__")
 # These are redis-py's, so the reference pages describe them instead.
 FROM_REDIS_PY = {"LockError", "LockNotOwnedError", "register_scripts"}
-NOT_CREATED_BY_USERS = {"BaseLock", "Hold", "Server"}
+NOT_CREATED_BY_USERS = {"BaseLock", "Hold", "LockStats", "Server"}
 WITHOUT_ERRORS = {
     *("is_locked", "remaining", "uuid", "server", "up", "down", "Holders", "everywhere"),
     *("server_program", "end_with_parent"),
@@ -33,7 +33,7 @@ def members_of(cls: type) -> Iterator[tuple[str, object]]:
     for name in dir(cls):
         if not name.startswith("_") or name in CONTEXT_MANAGER:
             owner = next(each for each in cls.__mro__ if name in vars(each))
-            if owner.__module__ != "builtins":
+            if owner.__module__ != "builtins" and not isinstance(vars(owner)[name], type):
                 yield name, vars(owner)[name]
 
 

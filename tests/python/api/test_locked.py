@@ -248,7 +248,7 @@ def test_the_examples_of_the_guide(run, any_server):
         async with guide["redis"] as client, guide["lifespan"](guide["api"]):
             assert (await guide["refresh"](7), await guide["clean_up"]()) == ("refreshed 7", 42)
             assert await post(guide["api"], "/orders/7/ship") == {"status": "shipped"}
-            async with client.lock("cleanup"), client.lock("order:7"):
+            async with client.lock("cleanup"), client.lock("lock:order:7"):
                 assert await guide["clean_up"]() == 0
                 assert await post(guide["api"], "/orders/7/ship") == {"status": "busy"}
 

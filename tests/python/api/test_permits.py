@@ -242,3 +242,15 @@ def test_locked_counts_tasks_that_are_still_acquiring(run, any_server, key):
         assert await asyncio.gather(*(request() for _ in range(4))) == [200, 200, 429, 429]
 
     run(main, any_server)
+
+
+def test_release_can_be_a_callback_in_debug_mode(run, any_server, key):
+    async def main(client):
+        semaphore, loop = Semaphore(client, key, 1), asyncio.get_running_loop()
+        loop.set_debug(True)
+        await semaphore.acquire()
+        loop.call_soon(semaphore.release)
+        while await semaphore.locked():  # without I/O at first
+            pass
+
+    run(main, any_server)

@@ -76,7 +76,7 @@ def test_no_member_is_public_by_accident() -> None:
         "owner": "label_locks",
         "watching": "LockEvent watch_locks",
         "exceptions": "LockError LockLostError LockNotAcquiredError LockNotOwnedError",
-        "sync": "LockError LockLostError LockNotAcquiredError LockNotOwnedError",
+        "sync": "LockError LockLostError LockNotAcquiredError LockNotOwnedError stats watch_locks label_locks",
     }.items(),
 )
 def test_import_paths(module, names):

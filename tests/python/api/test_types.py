@@ -131,3 +131,13 @@ def test_locked_keeps_the_types_of_a_function() -> None:
         sync.locked(get_client, "k", on_lost="cancel")  # type: ignore[call-overload]
 
     assert callable(main)
+
+
+def test_statistics_and_events_are_typed() -> None:
+    counts = sync.stats(CLIENT)
+    assert_type(counts["lost"], int)
+    assert counts.keys() == sync.LockStats.__required_keys__
+    with pytest.raises(KeyError):
+        counts["losses"]  # type: ignore[typeddict-item]
+    event = sync.LockEvent("k", "wait", "given up", 0.1)
+    assert event.outcome != "timeout"  # type: ignore[comparison-overlap]

@@ -28,7 +28,7 @@ from support.scripted_server import CLOSE, ScriptedServer
 from support.servers import HOST, Server, free_port, running_server, start_server
 from support.waiting import aeventually, eventually
 
-from aioredlock_c import Lock, holders, stats, sync
+from aioredlock_c import Lock, __version__, holders, stats, sync
 from aioredlock_c.__main__ import main
 
 TTL = 600
@@ -501,3 +501,9 @@ def test_valid_urls(cli: Cli, private: Server) -> None:
         f"unix://operator:p@ss@{private.unix_path}?db=1",
     ):
         assert cli("who", "job", url=url) == (1, "nobody\n", "")
+
+
+def test_version(capsys):
+    with pytest.raises(SystemExit, match="0"):
+        main(["--version"])
+    assert capsys.readouterr().out == f"aioredlock_c {__version__}\n"

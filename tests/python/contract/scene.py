@@ -16,7 +16,7 @@ from support.exclusion import assert_exclusive
 from support.servers import HOST
 
 from aioredlock_c import LockLostError, LockNotAcquiredError, aclose, stats
-from contract.holder import TIMEOUT, Holder, finished, start_block
+from contract.holder import TIMEOUT, Holder, finished, in_thread, start_block
 from contract.subjects import KINDS, SELECTED
 
 SHORT_LEASE = 2  # seconds; only for tests that are marked `wall_clock`
@@ -162,6 +162,20 @@ class Scene:
     async def assert_free(self):
         await self.assert_clean()  # first, because a writer cleans up after readers
         await self.rival().leave()
+
+    async def assert_knows_if_locked(self):
+        """Check `locked()` of an object that is not the holder's."""
+        lock = self.lock()
+
+        async def is_locked():
+            return await (in_thread(lock.locked) if self.subject.threaded else lock.locked())
+
+        await self.assert_clean()
+        assert await is_locked() is False
+        holder = await self.holder().entered()
+        assert await is_locked() is True
+        await holder.leave()
+        assert await is_locked() is False
 
     async def assert_takes_turns(self):
         """Check that the subject and each rival refuse, wait for and wake each other."""

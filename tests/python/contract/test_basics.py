@@ -19,6 +19,7 @@ from contract.subjects import ALL, CLASSES, LONG_LEASE, TASKS
 NOT_PRIMITIVES = {
     "Hold",
     "LockEvent",
+    "LockStats",
     "Relay",
     "aclose",
     "label_locks",

@@ -31,6 +31,8 @@ def check_all(*servers, connect):
                 own = for_threads if subject.threaded else for_tasks
                 async with Scene(subject, *servers, clients=(own, *others)) as scene:
                     await scene.assert_takes_turns()
+                    if not subject.is_decorator:
+                        await scene.assert_knows_if_locked()
         finally:
             for client in clients:
                 await close(client)

@@ -60,19 +60,19 @@ def test_celery_task(server, programs, tmp_path):
         client.send_task("celery_task.import_orders", ["two"], soft_time_limit=1)
         eventually(lambda: "SoftTimeLimitExceeded" in worker.output, 20)
         assert "two page 0" in worker.output
-        eventually(lambda: not admin.exists("import-two"), 2)
+        eventually(lambda: not admin.exists("lock:import:two"), 2)
 
         pool = psutil.Process(worker.process.pid).children()
         client.send_task("celery_task.import_orders", ["three"], soft_time_limit=2, time_limit=2.5)
         eventually(lambda: "Hard time limit (2.5s) exceeded" in worker.output, 20)
         eventually(lambda: not all(process.is_running() for process in pool), 20)
-        assert 0 < admin.pttl("import-three") <= 10_000
+        assert 0 < admin.pttl("lock:import:three") <= 10_000
 
         client.send_task("celery_task.import_orders", ["four"])
         eventually(lambda: "four page 0" in worker.output, 20)
         for process in psutil.Process(worker.process.pid).children():
             process.kill()
-        assert admin.pexpire("import-four", 100)  # skip the rest of the lease
+        assert admin.pexpire("lock:import:four", 100)  # skip the rest of the lease
         eventually(lambda: "four page 4" in worker.output, 20)  # Celery has redelivered the task
     finally:
         worker.process.send_signal(signal.SIGTERM)

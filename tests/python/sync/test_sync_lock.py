@@ -32,6 +32,7 @@ import aioredlock_c
 from aioredlock_c import LockError, LockLostError
 from aioredlock_c._portal.thread import submit
 from aioredlock_c.sync import Lock
+from aioredlock_c.sync.lock import _warn_of_false_sleep
 
 
 @pytest.fixture
@@ -380,3 +381,19 @@ def test_asyncio_and_threads_count_together(any_server: Server, client: redis.Re
         for each in done:
             each.result(30)
     assert count == [300]
+
+
+def test_acquire_false_waits_as_in_redis_py_and_is_logged_once(client, key, caplog):
+    _warn_of_false_sleep.cache_clear()
+    for lock in client.lock(key), Lock(client, key), Lock(client, key):
+        client.set(key, "somebody", px=50)
+        assert lock.acquire(False)
+        lock.release()
+    assert sum("acquire(blocking=False)" in message for message in caplog.messages) == 1
+
+
+def test_repr(client, key):
+    with Lock(client, key) as lock:
+        assert repr(lock).startswith(f"<Lock key={key!r} held remaining=")
+    assert repr(lock) == f"<Lock key={key!r} not held>"
+    assert repr(Lock.__new__(Lock)) == "<Lock not initialized>"

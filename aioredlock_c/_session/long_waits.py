@@ -1,0 +1,48 @@
+"""Explain a long wait behind a key that never expires, which is usually the application's own data."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TypeVar
+
+from .._core import Hold
+from .._log import log, printable
+from .._transport.clients import Client
+from .._transport.queries import PTTL_NO_EXPIRY, server_key_ttl
+
+SessionT = TypeVar("SessionT")
+
+
+def log_key_without_ttl(name: str) -> None:
+    """Log that a caller is waiting behind such a key."""
+    log.warning(
+        "lock %r is waiting for a key that has no TTL, so the wait may never end. If the key is your application's "
+        "data, give the lock a name of its own, such as %r. Otherwise a lock without a timeout has it",
+        name,
+        f"lock:{name}",
+    )
+
+
+class LongWaits:
+    """Logs each such key of a session once."""
+
+    def __init__(self) -> None:
+        self._known: set[str] = set()  # keys that were logged, or are being checked
+
+    async def check(self, holds: Sequence[Hold[Client, SessionT]]) -> None:
+        """Ask for the TTL of each key, one after the other so that the client's pool stays available."""
+        for hold in {hold.server_key: hold for hold in holds}.values():
+            if hold.waiting and hold.server_key not in self._known:
+                self._known.add(hold.server_key)
+                if await _has_no_ttl(hold):
+                    log_key_without_ttl(hold.key)
+                else:
+                    self._known.discard(hold.server_key)
+
+
+async def _has_no_ttl(hold: Hold[Client, SessionT]) -> bool:
+    try:
+        return await server_key_ttl(hold.redis, hold.server_key) == PTTL_NO_EXPIRY
+    except Exception as error:  # the wait itself reports what concerns the caller
+        log.debug("lock %r: the TTL of its key is unknown: %s", hold.key, printable(error))
+        return False
