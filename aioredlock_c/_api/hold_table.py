@@ -8,7 +8,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from typing import Generic, TypeVar, cast
 
 from .._compat.frames import Scope
 from .._primitives.hold import KeyHold
@@ -24,7 +24,7 @@ ItemT = TypeVar("ItemT")
 MAX_ENDED_HOLDS = 1000
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class Entry(Generic[HoldT, HandleT]):
     """One hold that was handed out; an `Acquisition`.
 
@@ -144,23 +144,23 @@ class HoldTable(Generic[HoldT, HandleT]):
 
 
 class _Queue(Generic[ItemT]):
-    """Numbers of entries, some of which may be gone, in order of arrival. Any thread may append to `items`."""
+    """Numbers of entries, some of which may be gone, in order of arrival. Any thread may call `append`."""
 
     def __init__(self, number_of: Callable[[ItemT], int]) -> None:
-        self.items: deque[ItemT] = deque()
-        self._number_of = number_of
+        self._items: deque[ItemT] = deque()
+        self.append, self._number_of = self._items.append, number_of
 
     def first(self, is_valid: Callable[[int], bool]) -> int | None:
         """Return the first valid number, and drop those before it."""
-        while self.items and not is_valid(self._number_of(self.items[0])):
-            self.items.popleft()
-        return self._number_of(self.items[0]) if self.items else None
+        while self._items and not is_valid(self._number_of(self._items[0])):
+            self._items.popleft()
+        return self._number_of(self._items[0]) if self._items else None
 
     def sweep(self, is_valid: Callable[[int], bool]) -> None:
         """Drop all invalid numbers."""
-        for _ in range(len(self.items)):
-            if is_valid(self._number_of(item := self.items.popleft())):
-                self.items.append(item)
+        for _ in range(len(self._items)):
+            if is_valid(self._number_of(item := self._items.popleft())):
+                self._items.append(item)
 
 
 class PermitTable(HoldTable[KeyHold, HandleT]):
@@ -175,16 +175,15 @@ class PermitTable(HoldTable[KeyHold, HandleT]):
         """See `HoldTable`."""
         super().add(entry)
         if not entry.in_block:
-            number, lost = entry.number, self._lost.items  # a reference to the table would be a cycle
-            self._acquired.items.append(number)
-            entry.hold.add_loss_callback(lambda error: lost.append(number))
+            self._acquired.append(entry.number)
+            entry.hold.entry_number, entry.hold.note_loss = entry.number, self._lost.append
 
     def set_handle(self, entry: Entry[KeyHold, HandleT], handle: HandleT) -> None:
         """Also notice when the caller discards the permit."""
         super().set_handle(entry, handle)
-        entry.hold.permit = weakref.ref(handle)
         if not entry.in_block:  # a Python callback would swallow the exception of a signal handler
-            entry.handle = weakref.KeyedRef(handle, self._discarded.items.append, entry.number)
+            entry.handle = weakref.KeyedRef(handle, self._discarded.append, entry.number)
+        entry.hold.permit = cast("weakref.ref[object]", entry.handle)
 
     def _sweep(self) -> None:
         super()._sweep()

@@ -7,6 +7,7 @@ import contextlib
 import enum
 import sys
 import warnings
+from collections.abc import Callable
 from typing import NoReturn, TypeAlias
 
 from .. import _core
@@ -58,12 +59,16 @@ class KeyHold(_core.Hold[Client, Session]):
         observation: The timing for `watch_locks`.
         keeps_token: This timed hold has ended, with its event loop or by `do_release`, but `local.token` remains.
         exiting: An exit is ending its block, so no other exit may choose it.
+        note_loss: Gets `entry_number` after a loss. A semaphore's table has thousands of permits, for which a loss
+            callback each would be costly.
     """
 
     on_lost: LossCallback | None = None
     observation: Observation | None = None
     release_outcome = ReleaseOutcome.RELEASED
     keeps_token = exiting = False
+    note_loss: Callable[[int], None] | None = None
+    entry_number = 0
     _loss_callbacks: list[LossCallback] | None = None
 
     @property
@@ -203,6 +208,8 @@ class KeyHold(_core.Hold[Client, Session]):
         """Handle the reply to an extension, or the end of the lease without a release."""
         try:
             if cause == "lost":
+                if self.note_loss is not None:
+                    self.note_loss(self.entry_number)
                 self._run_loss_callbacks()
                 if self.on_lost is None:
                     self.log_loss()

@@ -39,7 +39,7 @@ class Holdings:
     """
 
     stack: weakref.ref[ThreadStack] | None = None
-    _watched: weakref.WeakSet[_Named] | None = None
+    _watched: set[weakref.ref[_Named]] | None = None
     # Weak, so that a forgotten lock is still released when it is collected.
     _holds: weakref.WeakValueDictionary[_KeyId, InnerHold] | None = None
 
@@ -61,12 +61,15 @@ class Holdings:
     def warn_if_task_fails(self, task: asyncio.Task[object], hold: _Named) -> None:
         """Log a hold that outlives its failed task. It is not released, because another task may be using it."""
         if self._watched is None:
-            self._watched = weakref.WeakSet()
+            self._watched = set()
             task.add_done_callback(self._on_task_done)
-        self._watched.add(hold)
+        self._watched.add(weakref.ref(hold, self._watched.discard))
 
     def _on_task_done(self, task: asyncio.Task[object]) -> None:
-        keys = [hold.key for hold in self._watched or () if hold.remaining() > 0]
+        watched, self._watched = self._watched or set(), None
+        holds = [reference() for reference in list(watched)]
+        watched.clear()  # its references' callbacks make it a cycle
+        keys = [hold.key for hold in holds if hold is not None and hold.remaining() > 0]
         # A finished task has a stack only if it has failed. exception() would silence "never retrieved".
         if keys and (task.cancelled() or task.get_stack(limit=1)):
             log.warning(
