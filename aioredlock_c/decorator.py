@@ -111,11 +111,11 @@ def locked(
         @wraps_with_signature(function)
         async def wrapper(*args: P.args, **kwargs: P.kwargs) -> object:
             lock, entered = lock_for(*args, **kwargs), False
-            deadline = factory.at_least and factory.at_least.deadline()
+            start = factory.at_least and factory.at_least.prepare(lock, TASK_RUNNER)
             try:
                 async with lock:
-                    if factory.at_least and deadline:
-                        await factory.at_least.start(lock, deadline, TASK_RUNNER)
+                    if start:
+                        await start()
                     entered = True
                     return await function(*args, **kwargs)
             except LockNotAcquiredError:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Literal, NoReturn, SupportsIndex, TypeAlias, T
 from .. import _arguments, _core
 from .._arguments import Seconds
 from .._compat.event_loop import require_loop
-from .._compat.frames import Scope, scope_of
+from .._compat.frames import Carrier, Scope, scope_of
 from .._compat.introspection import CoroutineMethod
 from .._events import observe
 from .._options import LockOptions, RedissonOptions, WaitPolicy
@@ -275,7 +275,11 @@ class BaseLock(_core.Lock):
 
     def _arl_hold_for_exit(self) -> KeyHold:
         holds = [hold for hold in self._arl_holds() if not hold.exiting]
-        return ownership.ended_by_exit(holds, self._arl_scope(), task_lineage()) or self._arl_hold
+        # C does not record that an entry was manual. Without a match, assume the dangerous case: the lock was lost.
+        lost = (
+            hold for hold in holds if hold.in_block and hold.reason and not isinstance(hold.scope, Carrier)
+        )
+        return ownership.ended_by_exit(holds, self._arl_scope(), task_lineage()) or next(lost, self._arl_hold)
 
     async def _arl_enter(self) -> Self | None:
         scope, hold = self._arl_scope(), self._arl_hold
@@ -306,9 +310,8 @@ class BaseLock(_core.Lock):
         except Exception as error:
             holding.handle_exit_error(hold, self._arl_options, error, raised, cancelled_by_loss)
         finally:
-            hold.in_block = hold.exiting = (
-                False  # only now, so that release() finds this hold and not a successor's
-            )
+            # Only now, so that release() finds this hold and not a successor's.
+            hold.in_block = hold.exiting = False
 
     def _arl_exit_failed(self, hold: KeyHold, error: Exception, raised: object) -> None:
         holding.handle_exit_error(hold, self._arl_options, error, raised)

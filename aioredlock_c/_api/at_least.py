@@ -6,7 +6,8 @@ then keeps the next call out, whatever becomes of this process, and the first lo
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import functools
+from collections.abc import Callable, Coroutine
 
 from .. import _arguments
 from .._keys import AT_LEAST_SUFFIX
@@ -34,11 +35,11 @@ class AtLeast:
                 "call waits. Omit timeout, so that the lock is renewed"
             )
 
-    def deadline(self) -> Deadline:
-        """Begin the wait of one call, which covers both locks."""
-        return Deadline(self._options.resolve_wait())
+    def prepare(self, lock: RedisPyInterface, runner: Runner) -> Callable[[], Coroutine[object, None, None]]:
+        """Begin the wait of one call, which covers both locks. Await the result's call once `lock` is held."""
+        return functools.partial(self._start, lock, Deadline(self._options.resolve_wait()), runner)
 
-    async def start(self, lock: RedisPyInterface, deadline: Deadline, runner: Runner) -> None:
+    async def _start(self, lock: RedisPyInterface, deadline: Deadline, runner: Runner) -> None:
         """Wait until the holder of `lock` may start, and begin its interval.
 
         Raises:

@@ -102,7 +102,7 @@ class HoldTable(Generic[HoldT, HandleT]):
         for entry in list(self._entries.values()):
             if not entry.in_block and not entry.open:
                 released.append(entry)
-            elif (entry.hold.reason or not entry.open) and is_manual(entry):
+            elif not entry.open or (entry.hold.reason and is_manual(entry)):
                 ended.append(entry)
         for entry in released + ended[:-MAX_ENDED_HOLDS]:
             self.discard(entry)
@@ -121,12 +121,11 @@ class HoldTable(Generic[HoldT, HandleT]):
     def take_for_exit(self, callers: Sequence[CallerRef], scope: Scope) -> Entry[HoldT, HandleT] | None:
         """Remove and return the entry that an exit gives back, or None if nothing is held."""
         # The first three choices only spare `ended_by_exit` the entries that it would not prefer.
-        entry = next(self._newest_first((scope, callers[0])), None) or ended_by_exit(
-            list(self._index.get(scope, ()))
-            or list(filter(is_manual, self._index.get(callers[0], ())))
-            or list(self._entries.values()),
-            scope,
-            callers,
+        entry = (
+            next(self._newest_first((scope, callers[0])), None)
+            or ended_by_exit(list(self._index.get(scope, ())), scope, callers)
+            or ended_by_exit(list(filter(is_manual, self._index.get(callers[0], ()))), scope, callers)
+            or ended_by_exit(list(self._entries.values()), scope, callers)
         )
         if entry is None:
             return self.take_for_release(callers[0])

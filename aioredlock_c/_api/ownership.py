@@ -9,13 +9,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol, TypeVar
 
-from .._compat.frames import Carrier, Scope, current_stack, generators_of, is_suspended
+from .._compat.frames import Carrier, Scope, current_stack, ends_from_elsewhere, generators_of, is_suspended
 from .._primitives.hold import KeyHold
 from .._primitives.protocols import CallerRef, has_ended
 
-MAX_LEFT_BEHIND = (
-    100  # acquisitions of one Lock that are probably never finished, such as those left to expire
-)
+# How many acquisitions a Lock keeps that are probably never finished, such as those left to expire.
+MAX_LEFT_BEHIND = 32
 
 
 class Acquisition(Protocol):
@@ -41,8 +40,11 @@ def _closeness(acquisition: Acquisition, callers: Sequence[CallerRef]) -> int:
 
 
 def own_hold(holds: Sequence[KeyHold], callers: Sequence[CallerRef]) -> KeyHold | None:
-    """Return the unfinished hold of the running generator, else of the caller, else of a task that it acts for."""
-    unfinished = [hold for hold in reversed(holds) if hold.open or hold.in_block]
+    """Return the hold of the running generator, else of the caller, else of a task that it acts for.
+
+    A lost one counts even after its release, until the next acquisition: clean-up code often tries again.
+    """
+    unfinished = [hold for hold in reversed(holds) if hold.open or hold.in_block or hold.reason]
     if any(generators_of(hold.scope) for hold in unfinished):
         stack = current_stack()
         for hold in unfinished:
@@ -69,9 +71,7 @@ def ended_by_exit(
     def may_end(each: Acquisition) -> bool:
         if each.caller in callers:
             return each.in_block or each.open
-        return each.in_block and (
-            each.scope == scope or not isinstance(each.scope, Carrier) or each.scope.manual
-        )
+        return each.in_block and (is_manual(each) or ends_from_elsewhere(each.scope, scope))
 
     def rank(each: Acquisition) -> tuple[int, ...]:
         matches, closeness = each.in_block and each.scope == scope, _closeness(each, callers)
@@ -96,16 +96,25 @@ def supersede(earlier: Sequence[KeyHold], new: KeyHold) -> list[KeyHold]:
     """
     needless, left_behind = [], []
     for old in reversed(earlier):
-        is_own = old.caller is new.caller
+        is_own, in_generator = old.caller is new.caller, old.in_block and bool(generators_of(old.scope))
         if not (old.open or old.in_block):
             needless.append(old)
-        elif is_own and not (old.in_block and new.in_block) and not is_suspended(old.scope):
+        elif _is_replaced(old, new):
             if old.in_block and not old.exiting:
                 new.in_block, new.scope = True, old.scope
             needless.append(old)
         elif is_own or has_ended(old.caller):
             if old.remaining() > 0:  # on another key, since the lock's name was assigned
                 needless += [] if old.in_block else [old]
-            elif not (old.in_block and generators_of(old.scope)):  # a generator always ends its block
+            elif not (in_generator and old.open):  # a generator always ends its block
                 left_behind.append(old)
     return needless + left_behind[MAX_LEFT_BEHIND:]
+
+
+def _is_replaced(old: KeyHold, new: KeyHold) -> bool:
+    if old.in_block and new.in_block:
+        return False
+    if old.in_block and not old.open and not old.reason and generators_of(old.scope):
+        # A fixture or a dependency has yielded the lock to code that releases it for a while.
+        return old.caller is new.caller or (has_ended(old.caller) and old.thread is None)
+    return old.caller is new.caller and not is_suspended(old.scope)

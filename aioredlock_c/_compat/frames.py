@@ -35,10 +35,22 @@ class ThreadStack:
     frames: Stack = {}
 
 
+class CallSite(int):
+    """The scope of an ordinary function on a thread.
+
+    Attributes:
+        position: Where it makes the call. That differs between the two calls of a `with` statement, but a thread pool
+            runs every job from one place.
+    """
+
+    position = 0
+
+
 class Carrier(int):
     """The scope of an acquisition that a generator, a context manager or a call of `__enter__` by name has made.
 
     Attributes:
+        is_stack: An ExitStack has it, which a generator further out may own.
         manual: The code names `__enter__`, so any code may call `__exit__`.
         generators: The generators that have made it, directly or through `contextlib.contextmanager`.
         may_move: One of them can be resumed or closed while the acquirer does something else.
@@ -46,7 +58,7 @@ class Carrier(int):
         thread: The acquirer's stack, if it is a thread.
     """
 
-    manual = may_move = False
+    is_stack = manual = may_move = False
     generators: tuple[_FrameId, ...] = ()
     statement: tuple[_FrameId, int] | None = None
     thread: ThreadStack | None = None
@@ -69,9 +81,13 @@ def scope_of(manager: object, frame: FrameType | None, *, threaded: bool) -> Sco
         carrier = Carrier(id(frame))
     elif manual:
         carrier = Carrier(id(code))
+    elif threaded:
+        site = CallSite(id(code))
+        site.position = frame.f_lasti
+        return site
     else:
         return id(code)
-    carrier.manual = manual
+    carrier.manual, carrier.is_stack = manual, code.co_name in _FILL_STACK
     _find_generators(carrier, frame, inspect.CO_GENERATOR if threaded else inspect.CO_ASYNC_GENERATOR)
     return carrier
 
@@ -107,6 +123,8 @@ def _find_generators(carrier: Carrier, start: FrameType, generator_flag: int) ->
             if is_entering:
                 carrier.statement = _identify(frame), frame.f_lasti
                 carrier.may_move &= _ENTER.isdisjoint(code.co_names)  # so does a manual entry
+                if generator_flag == inspect.CO_GENERATOR and code.co_flags & _RESUMABLE:
+                    carrier.may_move = False  # a blocked thread resumes none of its coroutines
             return
 
 
@@ -128,6 +146,18 @@ def current_stack() -> Stack:
 def generators_of(scope: Scope) -> tuple[_FrameId, ...]:
     """Return the generators that have made an acquisition, as keys of a `Stack`."""
     return scope.generators if isinstance(scope, Carrier) else ()
+
+
+def may_outlive_finalizers(scope: Scope) -> bool:
+    """Tell whether a generator that the garbage collector closes may still need an acquisition."""
+    return isinstance(scope, Carrier) and (bool(scope.generators) or scope.is_stack)
+
+
+def ends_from_elsewhere(entry: Scope, exit_: Scope) -> bool:
+    """Tell whether an exit is that of a block, even though another caller has entered it."""
+    if isinstance(entry, CallSite) and isinstance(exit_, CallSite):
+        return entry == exit_ and entry.position == exit_.position
+    return isinstance(entry, Carrier) and entry == exit_
 
 
 def is_suspended(scope: Scope) -> bool:

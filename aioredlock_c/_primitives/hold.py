@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import NoReturn, TypeAlias
 
 from .. import _core
-from .._compat.frames import is_suspended
+from .._compat.frames import is_suspended, may_outlive_finalizers
 from .._events import Observation
 from .._log import log, printable
 from .._session.session import Session, session_of
@@ -225,6 +225,9 @@ class KeyHold(_core.Hold[Client, Session]):
         finally:
             if extension is not None and not extension.done():
                 extension.set_result((cause, error))
+
+    def _may_be_needed(self) -> bool:
+        return may_outlive_finalizers(self.scope)
 
     def _on_collected(self) -> None:
         if sys.is_finalizing():  # a daemon thread holds it, and the lease will expire

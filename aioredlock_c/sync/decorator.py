@@ -108,11 +108,11 @@ def locked(
         @wraps_with_signature(function)
         def wrapper(*args: P.args, **kwargs: P.kwargs) -> object:
             lock, entered = lock_for(*args, **kwargs), False
-            deadline = factory.at_least and factory.at_least.deadline()
+            start = factory.at_least and factory.at_least.prepare(lock, THREAD_RUNNER)
             try:
                 with lock:
-                    if factory.at_least and deadline:
-                        run_inline(factory.at_least.start(lock, deadline, THREAD_RUNNER))
+                    if start:
+                        run_inline(start())
                     entered = True
                     result = function(*args, **kwargs)
                     if inspect.iscoroutine(result):

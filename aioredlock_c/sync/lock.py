@@ -419,7 +419,10 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         if len(self._arl_blocks) == (local in self._arl_blocks):  # there is no other
             return None
         own = ownership.own_hold(self._arl_holds(), (calling_thread().ref,))
-        return None if own is None or own is local or (local is None and not own.open) else own
+        if own is None or own is local:
+            return None
+        # After a release the thread may use a user token, or act for another thread, as in redis-py.
+        return own if own.open or (local is not None and (own.exiting or own.reason)) else None
 
     @property
     def _arl_hold(self) -> KeyHold:
@@ -564,6 +567,8 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             self._arl_blocks.pop(progress.hold, None)
         if progress.call is not None:
             progress.call.roll_back(_abandon)
+        elif progress.hold is not None:  # a permit that `with` has taken over
+            submit(progress.hold.abandon)
         # On this thread, so that it cannot hit a later acquire with the same token; and only once, since it blocks.
         token, progress.token = progress.token, None
         if token is not None:

@@ -84,9 +84,14 @@ static void hold_end(struct hold *hold, hold_dropper drop)
  * the lock, and then releases it. If nothing does, hold_clear ends the hold. */
 static bool may_be_needed(struct hold *hold)
 {
-    bool has_carrier = hold->scope != NULL && !PyCode_Check(hold->scope) && !PyLong_CheckExact(hold->scope);
+    PyObject *result;
 
-    return has_carrier && Py_REFCNT(hold) > 1; /* 1: the last reference is gone */
+    if (hold->scope == NULL || Py_REFCNT(hold) == 1) /* 1: the last reference is gone */
+        return false;
+    result = PyObject_CallMethod((PyObject *)hold, "_may_be_needed", NULL);
+    PyErr_Clear();
+    Py_XDECREF(result);
+    return result == Py_True;
 }
 
 static void hold_finalize(PyObject *self)
@@ -95,9 +100,13 @@ static void hold_finalize(PyObject *self)
     struct hold *hold = AS_HOLD(self);
     PyObject *error, *result;
 
-    if (hold->handle == NULL || may_be_needed(hold))
+    if (hold->handle == NULL)
         return;
     error = PyErr_GetRaisedException();
+    if (may_be_needed(hold)) {
+        PyErr_SetRaisedException(error);
+        return;
+    }
     dispatch_notice_fork(hold->state);
     if (hold->open && hold->handle != NULL && hold->options->want.renewed && state_check(hold->state) == 0 &&
         arl_remaining(hold->session->engine, hold->handle, clock_now()) > 0) {

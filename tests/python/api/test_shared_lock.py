@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
+from contract.actors import Actor, Block, as_context_manager, on_new_actor
 from support.exclusion import assert_exclusive
 from support.forms import done
 from support.waiting import eventually
@@ -67,6 +68,9 @@ def test_children_act_for_the_task_that_started_them(run, any_server, key, on_lo
             ):
                 with pytest.raises(LockLostError):
                     await call()
+            assert not await lock.owned()  # clean-up code that tries again
+            with pytest.raises(LockError):
+                await lock.release()
 
     run(main, any_server)
 
@@ -170,3 +174,52 @@ def test_a_thread_that_gets_the_id_of_an_ended_one_waits(client, key):
             waiter = pool.submit(use)
             eventually(lambda waiter=waiter: waiter.done() or stats(client)["waiting_now"])
         waiter.result()
+
+
+@pytest.mark.mutual_exclusion
+def test_a_manual_exit_from_an_unrelated_task_ends_the_lost_block(run, any_server, key):
+    async def main(client):
+        lock = Lock(client, key)
+        await lock.__aenter__()
+        async with successor(lock):
+            with pytest.raises(LockLostError):
+                await on_new_actor(False, lock.__aexit__, None, None, None)
+
+    run(main, any_server)
+
+
+@pytest.mark.parametrize("same_caller", [True, False])
+def test_a_fixture_ends_the_hold_that_its_test_has_acquired_again(form, key, same_caller):
+    async def main(client):
+        lock, test = form.Lock(client, key, thread_local=same_caller), Actor(form.threaded)
+        block = Block("generator", lock, form.threaded)
+        await (test.run(*block.enter) if same_caller else on_new_actor(form.threaded, *block.enter))
+        await test.run(lock.release)
+        assert await test.run(lock.acquire)
+        await test.run(*block.end)
+        assert not form.admin.exists(key)
+        await test.end()
+
+    form.run(main)
+
+
+def test_an_exit_that_only_calls_release_leaves_no_pile(form, key):
+    class Own(form.Lock):
+        def __exit__(self, *arguments):
+            self.release()
+
+        async def __aexit__(self, *arguments):
+            await self.release()
+
+    async def main(client):
+        lock = Own(client, key, thread_local=False)
+        for _ in range(3 * MAX_LEFT_BEHIND):
+            async with form.block(as_context_manager(lock, form.threaded)):
+                pass
+        holds = [each for each in gc.get_objects() if type(each) is KeyHold and each.name == key]
+        assert len(holds) <= MAX_LEFT_BEHIND + 2
+        if form.threaded:
+            assert await form.elsewhere(lock.acquire) and lock.owned()
+            lock.release()
+
+    form.run(main)

@@ -14,7 +14,7 @@ from aioredlock_c import LockError, LockLostError, LockNotAcquiredError, stats
 from aioredlock_c._portal.call import call
 from aioredlock_c._primitives import deadlock
 from contract.actors import Actor, Block, as_context_manager, on_new_actor
-from contract.holder import finished, in_thread
+from contract.holder import Holder, finished, in_thread, start_block
 from contract.scene import for_each, until
 from contract.subjects import CLASSES, KINDS, TASKS
 
@@ -351,3 +351,63 @@ async def test_a_discarded_permit_that_expires_is_no_loss(scene, caplog, kept):
         await done(semaphore.release())
     assert stats(scene.client)["lost"] == kept
     await until(lambda: ("was lost" in caplog.text) == kept)
+
+
+# ---- exits without an entry ----
+
+
+@for_each([subject for subject in CLASSES if subject in WITH_HANDLES or str(subject) == "lock-threads"])
+@pytest.mark.mutual_exclusion
+async def test_an_exit_after_a_failed_entry_spares_another_callers_statement(scene):
+    shared = scene.lock()
+
+    class BestEffort(type(shared)):
+        def __enter__(self):
+            return None if stray else super().__enter__()
+
+        async def __aenter__(self):
+            return None if stray else await super().__aenter__()
+
+    shared.__class__, stray = BestEffort, False
+    holder = await Holder(scene.subject, shared).entered()
+    stray = True
+    with pytest.raises(LockError):
+        await finished(start_block(scene.subject, shared))
+    await scene.assert_held()
+    await holder.leave()
+
+
+@for_each([subject for subject in CLASSES if subject.threaded])
+async def test_a_thread_pool_may_enter_and_exit(scene):
+    lock, first, second = scene.lock(), Actor(True), Actor(True)
+    await first.run(lock.__enter__)
+    await second.run(lock.__exit__, None, None, None)
+    await scene.assert_free()
+    await asyncio.gather(first.end(), second.end())
+
+
+@for_each([subject for subject in NOT_SEMAPHORES if subject.threaded])
+async def test_a_synchronous_lock_that_would_block_its_event_loop_for_ever_raises(scene):
+    async def handler(lock):
+        with as_context_manager(lock, True):
+            await asyncio.sleep(0)
+
+    async def main():
+        await asyncio.gather(handler(scene.lock()), handler(conflicting_lock(scene)))
+
+    with pytest.raises(RuntimeError, match="deadlock"):
+        await on_new_actor(True, asyncio.run, main())
+
+
+@for_each([subject for subject in CLASSES if subject.kind == "read"])
+async def test_an_upgrade_behind_a_generator_keeps_no_reader_out(scene):
+    threaded = scene.subject.threaded
+    actor, block = Actor(threaded), Block("generator", scene.lock(), threaded)
+    await actor.run(*block.enter)
+    writer = actor.start(use if threaded else ause, conflicting_lock(scene))
+    await until(lambda: scene.counts("waiting_now") != (0,))
+    for _ in range(3):
+        await scene.rival(KINDS["read"], blocking_timeout=0).leave()
+    await on_new_actor(threaded, *block.end)
+    await finished(writer)
+    await actor.end()

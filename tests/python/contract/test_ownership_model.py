@@ -48,6 +48,7 @@ class Model:
         self.lock = scene.lock(blocking_timeout=0, **options)
         self.actors = [Actor(self.threaded) for _ in range(3)]
         self.unfinished, self.lost, self.trace = [], set(), []
+        self.former_holders = set()  # tasks that have ended a lost acquisition since the latest one began
 
     def of(self, actor):
         return [each for each in self.unfinished if each.actor is actor]
@@ -112,6 +113,7 @@ class Model:
                     each for each in self.unfinished if each not in own or each.way != "acquire"
                 ]
             self.unfinished.append(new)
+            self.former_holders.clear()
 
     async def begin(self, new):
         actor, lock = new.actor, self.lock
@@ -160,6 +162,8 @@ class Model:
             else:
                 await actor.run(*job)
         self.unfinished.remove(chosen)
+        if not self.threaded and not self.is_held(chosen):
+            self.former_holders.add(chosen.actor)
 
     async def lose(self, actor):
         """Delete the key of the only holder, which then asks the server."""
@@ -180,7 +184,7 @@ class Model:
         if own := self.of(actor):
             expected = self.is_held(own[-1])
         else:
-            expected = bool(self.grants()) and not self.is_thread_local
+            expected = bool(self.grants()) and not self.is_thread_local and actor not in self.former_holders
         assert await actor.run(self.lock.is_locked) == expected
         assert await actor.run(self.lock.owned) == expected
         if not self.threaded:
