@@ -32,6 +32,11 @@ def lease_clock() -> float:
     return _core._skip(0)
 
 
+def as_text(word: str | bytes | int) -> str:
+    """Return a command's argument as text; undecodable bytes become surrogates, as in lock names."""
+    return word.decode(errors="surrogateescape") if isinstance(word, bytes) else str(word)
+
+
 def _readers_key(name: str) -> str:
     return str(related_key(name, READERS, cluster=False))
 
@@ -40,10 +45,12 @@ class MemoryStore:
     """Keys in memory. Each public method is atomic.
 
     Attributes:
+        is_down: Whether the test simulates an outage.
         revoked: The values of the leases that the test has ended, until their holders find out.
     """
 
     def __init__(self) -> None:
+        self.is_down = False
         self.revoked: set[str] = set()
         self._mutex = threading.RLock()
         self._strings: dict[str, _Record] = {}

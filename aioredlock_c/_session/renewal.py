@@ -149,10 +149,12 @@ async def _renew_overdue(session: Session, link: Link) -> None:
                 outcome = await _follow_redirect(session.route, reply, unreported[0])
             if unreported[0] in failed:
                 outcome = KEY_GONE
-            _report(session, unreported.popleft(), outcome if isinstance(outcome, int) else None, barrier)
+            report_renewal(
+                session, unreported.popleft(), outcome if isinstance(outcome, int) else None, barrier
+            )
     finally:
         for lease in unreported:
-            _report(session, lease, None, NO_BARRIER)
+            report_renewal(session, lease, None, NO_BARRIER)
     if isinstance(replies[-1], Exception):
         raise replies[-1]
     if session.term_key and barrier.term_ms < 0:  # a new connection may reach the new primary
@@ -176,7 +178,8 @@ def _barrier_replies(replies: Sequence[object]) -> BarrierReplies:
     return NO_BARRIER
 
 
-def _report(session: Session, lease: Lease, reply: int | None, barrier: BarrierReplies) -> None:
+def report_renewal(session: Session, lease: Lease, reply: int | None, barrier: BarrierReplies) -> None:
+    """Deliver the reply to a renewal to the engine; None if the outcome is unknown."""
     session._renewed(
         key=lease.key,
         token=lease.token,

@@ -181,6 +181,7 @@ def test_the_docs_list_each_c_file_and_each_part_of_the_package() -> None:
 FLOORS = [
     {"__main__"},
     {"demo", "holders", "testing"},
+    {"_fake_clock"},
     {"_cli", "_memory_store"},
     {"__init__", "sync"},
     {"watching"},
