@@ -1,6 +1,7 @@
 """Plant a mistake for each primitive in a copy of the package, and check that the contract suite catches it."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -14,7 +15,7 @@ from contract.subjects import BY_ID, KINDS
 
 
 class Mutant(NamedTuple):
-    """Replaces `old` by `new` in `file`. Then `test` must fail, and its error must contain `symptom`."""
+    """Replaces `old` by `new` in `file`. Then `test` must fail, and its error must match `symptom`."""
 
     subject: str
     mistake: str
@@ -33,7 +34,7 @@ MUTANTS = [
         "submit(self._roll_back, undo)",
         "pass",
         "test_every_step.py::test_signal_at_each_call",
-        "left on the server",
+        "left on the server|still waiting and held",  # depending on whether the key has been written yet
     ),
     Mutant(
         "redisson-tasks",
@@ -139,7 +140,7 @@ def main():
     with ThreadPoolExecutor(3) as pool:
         for mutant, output in zip(MUTANTS, pool.map(run_test, MUTANTS), strict=True):
             errors = [line for line in output.splitlines() if line.startswith(("AssertionError", "Failed"))]
-            caught = any(mutant.symptom in error for error in errors)
+            caught = any(re.search(mutant.symptom, error) for error in errors)
             survivors += not caught
             verdict = f"caught by {mutant.test}" if caught else f"NOT CAUGHT\n{output}"
             print(f"{mutant.subject}: {mutant.mistake}: {verdict}", flush=True)
