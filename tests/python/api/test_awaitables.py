@@ -336,7 +336,7 @@ if sys.version_info >= (3, 12):
             assert await asyncio.gather(eager(lock.locked()), eager(lock.locked())) == [True, True]
             assert await eager(lock.release()) is None
             at_once = eager(Redisson(redis, key=key, retry_count=0).acquire())
-            assert at_once.done() and at_once.result() is False
+            assert not at_once.done() and await at_once is False  # even this failure suspends once
 
         run(main, any_server)
 
@@ -353,7 +353,7 @@ if sys.version_info >= (3, 12):
 
                 assert all(await asyncio.gather(*map(one, locks)))
                 refused = asyncio.create_task(Redisson(redis, key=key, retry_count=0).acquire())
-                assert refused.done() and refused.result() is False
+                assert not refused.done() and await refused is False
 
         asyncio.run(main())
 
