@@ -55,10 +55,8 @@ async def connect(connection: Connection, route: Setup) -> tuple[Link, Sequence[
             raise result
         return result, handshake.credentials[-2:]
     except BaseException:
-        task.cancel()
         _abort_streams(connection)
-        # The library may swallow a cancellation while it opens the socket. Aborting that socket ends the task.
-        while not task.done():
+        while task.cancel():  # repeatedly, because the library may swallow a cancellation
             with contextlib.suppress(asyncio.CancelledError):  # this attempt has failed already
                 await asyncio.wait((task,), timeout=0.01)
             _abort_streams(connection)

@@ -387,28 +387,34 @@ def test_forks_and_spawns_of_multiprocessing(
     assert on_server(key) not in any_server.admin().keys(on_server(key))
 
 
+@pytest.mark.parametrize("swallowed", [0, 5])
 @pytest.mark.parametrize("kind", LOOPS)
-def test_the_loop_ends_while_a_greeting_fails(any_server: Server, key: str, kind: str) -> None:
-    """asyncio.run reports what tasks raise that it cancels: a dial that breaks off is not to be reported."""
+def test_the_loop_ends_during_a_handshake(any_server: Server, key: str, kind: str, swallowed: int) -> None:
+    """The handshake's error is not reported. It may swallow cancellations, as `wait_for` does before Python 3.12."""
     source = """
+connected = asyncio.Event()
+
 class Stubborn(redis.asyncio.Connection):
     async def connect(self, *arguments, **options):
         await super().connect(*arguments, **options)
-        try:
-            await asyncio.sleep(60)
-        except asyncio.CancelledError:
-            raise redis.ConnectionError("cut off") from None
+        connected.set()
+        for _ in range(int(sys.argv[4]) + 1):
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError:
+                pass
+        raise redis.ConnectionError("cut off")
 
 pool = redis.asyncio.ConnectionPool(connection_class=Stubborn, host="127.0.0.1", port=port)
 client = redis.asyncio.Redis(connection_pool=pool)
 
 async def main():
     main.kept = asyncio.create_task(Redisson(client, key=key).acquire())
-    await asyncio.sleep(0.05)
+    await connected.wait()
 
 run(main())
 """
-    assert run_clean(HEAD + source, kind, any_server.port, key) == ""
+    assert run_clean(HEAD + source, kind, any_server.port, key, swallowed, timeout=20) == ""
 
 
 BARE = {
