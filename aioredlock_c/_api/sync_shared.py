@@ -58,9 +58,8 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
         self, progress: _Progress[HoldT, HandleT], wait: WaitPolicy, in_block: bool = False
     ) -> HandleT | None:
         caller = calling_thread()
-        scope = begin_thread_acquire(
-            self, sys._getframe(1).f_back, caller
-        )  # beyond _arl_enter() or acquire()
+        # The application's frame is the one beyond _arl_enter() or acquire().
+        scope = begin_thread_acquire(self, sys._getframe(1).f_back, caller)
         observation = observe(self, self.redis, self.name, threaded=True)
         try:
             server_keys = []

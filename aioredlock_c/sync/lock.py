@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Literal
 from redis.lock import Lock as RedisPyLock  # bound now, because applications put our class in its place
 
 from .. import _arguments
-from .._api import holding, ownership, redis_py_lock
+from .._api import holding, redis_py_lock
 from .._api.redis_py_lock import RELEASE_SCRIPT, RELEASE_STEPS, Polling, RedisPyInterface
 from .._api.sync_base import THREAD_RUNNER, query, release_hold, resolve, run_inline
+from .._api.thread_holds import Local, ThreadHolds, latest_hold, show
 from .._arguments import LockName, Seconds
 from .._compat.frames import Scope, scope_of
 from .._compat.introspection import hide_var_keywords
@@ -148,12 +149,8 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         )
         self._arl_set_arguments(redis, name, options)
         self._arl_on_lost = on_lost
-        # The holds of open blocks, oldest first, each with the `local.__dict__` of the thread that has entered.
-        self._arl_blocks: dict[KeyHold, dict[str, object] | None] = {}
-        # It also has the latest hold, so that what a thread has taken with acquire() is released when it ends.
-        self.local: threading.local | SimpleNamespace = (
-            threading.local() if thread_local else SimpleNamespace()
-        )
+        self._arl_holds = ThreadHolds()
+        self.local: Local = threading.local() if thread_local else SimpleNamespace()
         self.local.token = None
         self.register_scripts()
 
@@ -324,7 +321,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         return owner_in(query(self._arl_redis, key_value(self._arl_binary_name or self._arl_name)))
 
     def __repr__(self) -> str:
-        if not hasattr(self, "local") or not hasattr(self, "_arl_blocks"):
+        if not hasattr(self, "local") or not hasattr(self, "_arl_holds"):
             return f"<{type(self).__name__} not initialized>"
         return f"<{type(self).__name__} key={self._arl_name!r} {holding.state_text(self.remaining())}>"
 
@@ -365,7 +362,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             return run_inline(redis_py_lock.run_step(self, THREAD_RUNNER, run_script))
         if hold.options.renewed:  # a local hand-off passes its token to the next holder
             self._arl_clear_token(hold.value)
-        self._arl_forget(hold, keep_token=True)
+        self._arl_holds.hide(self.local, hold, keep_token=True)
         if self._arl_replaces(*RELEASE_SCRIPT):
             run_inline(redis_py_lock.release_by_script(self, hold, THREAD_RUNNER, run_script))
         else:
@@ -406,56 +403,20 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
     # ---- the thread's hold ----
 
     @property
-    def _arl_local_hold(self) -> KeyHold | None:
-        return getattr(self.local, "_arl_hold", None)
-
-    def _arl_holds(self) -> list[KeyHold]:
-        holds, local = list(self._arl_blocks), self._arl_local_hold
-        return holds if local is None or local in holds else [*holds, local]
-
-    def _arl_displaced_hold(self) -> KeyHold | None:
-        """Return the caller's own hold if `local` does not show it: it has a successor, or began on another thread."""
-        local = self._arl_local_hold
-        if len(self._arl_blocks) == (local in self._arl_blocks):  # there is no other
-            return None
-        own = ownership.own_hold(self._arl_holds(), (calling_thread().ref,))
-        if own is None or own is local:
-            return None
-        # After a release the thread may use a user token, or act for another thread, as in redis-py.
-        return own if own.open or (local is not None and (own.exiting or own.reason)) else None
-
-    @property
     def _arl_hold(self) -> KeyHold:
         """The hold that this thread sees, or one that was never acquired."""
-        hold = self._arl_displaced_hold() or self._arl_local_hold
+        hold = self._arl_holds.displaced(self.local) or latest_hold(self.local)
         return hold or KeyHold(self._arl_redis, self._arl_name, self._arl_name, self._arl_options, None)
 
     def _arl_token(self) -> bytes | None:
-        hold = self._arl_displaced_hold()
+        hold = self._arl_holds.displaced(self.local)
         return super()._arl_token() if hold is None else hold.value if hold.open else None
 
     def _arl_keep(self: Self, hold: KeyHold) -> None:
-        self.local._arl_hold = hold
-        self.local.token = hold.value
+        show(self.local, hold)
         release_at_exit(hold)
         if self._arl_on_lost is not None:
             holding.set_on_lost(hold, ThreadCallback(self._arl_on_lost, self))
-
-    def _arl_supersede(self, new: KeyHold) -> None:
-        needless = ownership.supersede(list(self._arl_blocks), new) if self._arl_blocks else []
-        if new.in_block:
-            self._arl_blocks[new] = getattr(self.local, "__dict__", None)
-        for hold in needless:
-            self._arl_blocks.pop(hold, None)
-
-    def _arl_forget(self, hold: KeyHold, *, keep_token: bool = False) -> None:
-        """Call this before the release: with thread_local=False, the next holder writes to the same `local`."""
-        if self._arl_local_hold is hold:
-            if not keep_token:
-                self.local.token = None
-            self.local._arl_hold = None
-        elif (local := self._arl_blocks.get(hold)) and local.get("_arl_hold") is hold:  # on another thread
-            local.update(token=None, _arl_hold=None)
 
     def _arl_clear_token(self, token: object) -> None:
         if super()._arl_token() == token:
@@ -476,7 +437,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
 
     def _arl_enter(self, progress: _Progress) -> Self:
         scope = begin_thread_acquire(self, sys._getframe().f_back, calling_thread())
-        if (permit := self._arl_local_hold) is not None and holding.take_over_permit(permit):
+        if (permit := latest_hold(self.local)) is not None and holding.take_over_permit(permit):
             acquired, progress.hold = True, permit
             if permit.remaining() == 0:
                 self.release()  # raises
@@ -492,7 +453,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         # A user token has no hold. It stays with `local`, as in redis-py.
         if hold := progress.hold or next((each.hold for each in reversed(progress.inner) if each.hold), None):
             hold.in_block, hold.scope = True, scope
-            self._arl_supersede(hold)
+            self._arl_holds.add(self.local, hold)
         return self
 
     def _arl_acquire(
@@ -505,7 +466,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         acquired = self._arl_take(progress, wait, token, sleep)
         if progress.hold is not None:
             progress.hold.scope = scope
-            self._arl_supersede(progress.hold)
+            self._arl_holds.add(self.local, progress.hold)
         return acquired
 
     def _arl_take(
@@ -515,10 +476,8 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             reject_user_token(self._arl_redis, self._arl_name)
             polling = Polling(self._arl_options, wait, sleep)
             return self._arl_poll(progress, polling, redis_py_lock.encode_token(self, token))
-        mutex, caller = (
-            Mutex(self._arl_redis, self._arl_name, self._arl_name, self._arl_options),
-            calling_thread(),
-        )
+        caller = calling_thread()
+        mutex = Mutex(self._arl_redis, self._arl_name, self._arl_name, self._arl_options)
         owner = None if isinstance(self.local, SimpleNamespace) else caller.owner
         observation = observe(self, mutex.client, mutex.name, threaded=True)
         try:
@@ -563,8 +522,8 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         for inner in progress.inner:
             self._arl_recover_acquire(inner)
         if progress.hold is not None:
-            self._arl_forget(progress.hold)
-            self._arl_blocks.pop(progress.hold, None)
+            self._arl_holds.hide(self.local, progress.hold)
+            self._arl_holds.end_block(progress.hold)
         if progress.call is not None:
             progress.call.roll_back(_abandon)
         elif progress.hold is not None:  # a permit that `with` has taken over
@@ -583,7 +542,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
                 hold.redis, hold.name, hold.name, hold.options, None
             )  # nothing to recover
         elif not hold.open or not self._arl_replaces(*RELEASE_STEPS):
-            self._arl_forget(hold)
+            self._arl_holds.hide(self.local, hold)
             return release_hold(hold)
         run_inline(redis_py_lock.release_by_token(self, THREAD_RUNNER))
 
@@ -593,7 +552,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             if on_io_thread():  # the garbage collector is closing a generator, and this thread cannot wait
                 self._arl_recover_release(progress)
             elif progress.block is not None and self._arl_hold.acquired and self._arl_hold is not hold:
-                self._arl_forget(hold)
+                self._arl_holds.hide(self.local, hold)
                 release_hold(hold)  # release() would find a successor's
             elif self._arl_replaces("release"):
                 self.release()
@@ -606,27 +565,16 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         self._arl_end_exit(progress)
 
     def _arl_begin_exit(self, progress: _Progress, scope: Scope) -> KeyHold:
-        """Choose the block that ends, and make it this thread's."""
-        holds, caller = [hold for hold in self._arl_holds() if not hold.exiting], calling_thread().ref
-        block = ownership.ended_by_exit(holds, scope, (caller,))
+        block = self._arl_holds.ended_by_exit(self.local, scope)
         hold = block or self._arl_hold
         progress.hold, progress.block = hold, block
         if block is not None:
-            block.exiting, block.caller = True, caller
-            has_moved = block.in_block and self._arl_blocks.get(block) is not getattr(
-                self.local, "__dict__", None
-            )
-            if (
-                has_moved and block.open and super()._arl_token() is None
-            ):  # an overridden release() may read it
-                self._arl_forget(block)
-                self.local._arl_hold, self.local.token = block, block.value
+            self._arl_holds.begin_exit(self.local, block)
         return hold
 
     def _arl_end_exit(self, progress: _Progress) -> None:
         if progress.block is not None:
-            progress.block.in_block = progress.block.exiting = False
-            self._arl_blocks.pop(progress.block, None)
+            self._arl_holds.end_block(progress.block)
 
     def _arl_recover_release(self, progress: _Progress) -> None:
         hold = progress.hold = progress.hold or self._arl_hold
@@ -634,7 +582,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
             # With replaced steps the key may or may not be deleted: no local hand-off, and the token remains for
             # another release().
             is_uncertain = self._arl_replaces(*RELEASE_STEPS)
-            self._arl_forget(hold, keep_token=is_uncertain)
+            self._arl_holds.hide(self.local, hold, keep_token=is_uncertain)
             submit(hold.detach if is_uncertain else hold.abandon)
 
     def _arl_recover_exit(self, progress: _Progress) -> None:

@@ -1,0 +1,86 @@
+"""The holds of a synchronous Lock, and which of them the calling thread sees."""
+
+from __future__ import annotations
+
+import threading
+from types import SimpleNamespace
+from typing import TypeAlias
+
+from .._compat.frames import Scope
+from .._primitives.hold import KeyHold
+from .._primitives.owners import calling_thread
+from . import ownership
+
+Local: TypeAlias = threading.local | SimpleNamespace  # `lock.local`, which the application may replace
+
+
+def latest_hold(local: Local) -> KeyHold | None:
+    """Return the hold whose token `local` shows."""
+    return getattr(local, "_arl_hold", None)
+
+
+def show(local: Local, hold: KeyHold) -> None:
+    """Make a hold the latest. If `local` alone refers to it, it is released when its thread ends."""
+    local._arl_hold, local.token = hold, hold.value
+
+
+def _attributes(local: Local) -> dict[str, object] | None:
+    """Return the calling thread's part of `local`, through which another thread can reach it."""
+    return getattr(local, "__dict__", None)
+
+
+class ThreadHolds:
+    """The holds of open blocks, which outlive the thread that has entered. Any thread; it takes no mutex."""
+
+    def __init__(self) -> None:
+        self._blocks: dict[KeyHold, dict[str, object] | None] = {}  # oldest first, with their `_attributes`
+
+    def _all(self, local: Local) -> list[KeyHold]:
+        holds, latest = list(self._blocks), latest_hold(local)
+        return holds if latest is None or latest in holds else [*holds, latest]
+
+    def add(self, local: Local, new: KeyHold) -> None:
+        """Record what the calling thread has acquired."""
+        needless = ownership.supersede(list(self._blocks), new) if self._blocks else []
+        if new.in_block:
+            self._blocks[new] = _attributes(local)
+        for hold in needless:
+            self._blocks.pop(hold, None)
+
+    def displaced(self, local: Local) -> KeyHold | None:
+        """Return the caller's own hold if `local` does not show it: it has a successor, or began on another thread."""
+        latest = latest_hold(local)
+        if len(self._blocks) == (latest in self._blocks):  # there is no other
+            return None
+        own = ownership.own_hold(self._all(local), (calling_thread().ref,))
+        if own is None or own is latest:
+            return None
+        # After a release the thread may use a user token, or act for another thread, as in redis-py.
+        return own if own.open or (latest is not None and (own.exiting or own.reason)) else None
+
+    def hide(self, local: Local, hold: KeyHold, *, keep_token: bool = False) -> None:
+        """Undo `show` before the release: with thread_local=False, the next holder writes to the same `local`."""
+        if latest_hold(local) is hold:
+            if not keep_token:
+                local.token = None
+            local._arl_hold = None
+        elif (elsewhere := self._blocks.get(hold)) and elsewhere.get("_arl_hold") is hold:
+            elsewhere.update(token=None, _arl_hold=None)
+
+    def ended_by_exit(self, local: Local, scope: Scope) -> KeyHold | None:
+        """Return the hold that an exit of the calling thread ends, if it matches any."""
+        holds = [hold for hold in self._all(local) if not hold.exiting]
+        return ownership.ended_by_exit(holds, scope, (calling_thread().ref,))
+
+    def begin_exit(self, local: Local, hold: KeyHold) -> None:
+        """Make the result of `ended_by_exit` the calling thread's. An overridden `release()` may read its token."""
+        hold.exiting, hold.caller = True, calling_thread().ref
+        has_moved = hold.in_block and self._blocks.get(hold) is not _attributes(local)
+        if has_moved and hold.open and getattr(local, "token", None) is None:
+            self.hide(local, hold)
+            show(local, hold)
+
+    def end_block(self, hold: KeyHold) -> None:
+        """Forget a block. Idempotent."""
+        hold.in_block = hold.exiting = False
+        self._blocks.pop(hold, None)
