@@ -68,6 +68,16 @@ def _is_faked() -> bool:
     return not isinstance(time.monotonic, types.BuiltinFunctionType)
 
 
+def after_reading(loop: asyncio.AbstractEventLoop, callback: Callable[[float], object]) -> None:
+    """Call `callback` once the loop has read what its sockets have received so far.
+
+    The argument is the seconds that this took. The loop may have been blocked for them, with later data unread.
+    """
+    started_at = monotonic()
+    # That takes two iterations: uvloop runs callbacks before it polls, asyncio after.
+    loop.call_soon(loop.call_soon, lambda: callback(monotonic() - started_at))
+
+
 async def wait(event: asyncio.Event, timeout: float) -> None:
     """Wait until `event` is set. A `Timer` sets it after `timeout` seconds."""
     timer = Timer(asyncio.get_running_loop(), timeout, event.set)

@@ -56,12 +56,12 @@ def test_a_burst_on_a_slow_link_keeps_connection_and_leases(run, any_server, key
 @pytest.mark.portable
 @pytest.mark.wall_clock
 @pytest.mark.parametrize("iterations_between", range(1, 5))
-def test_a_loop_that_is_blocked_twice_keeps_its_connection(run, any_server, key, iterations_between):
-    """The first stall defers the timer. Replies that arrive during the second one must be read first too."""
+def test_a_loop_that_is_blocked_repeatedly_keeps_its_connection(run, any_server, key, iterations_between):
+    """The first stall defers the timer. Replies that arrive during the next ones are no silence either."""
 
     async def cycle(client, stop):
         while not stop.is_set():
-            async with Lock(client, key):
+            async with Lock(client, key, blocking_timeout=0.2):
                 pass
 
     async def main():
@@ -69,9 +69,9 @@ def test_a_loop_that_is_blocked_twice_keeps_its_connection(run, any_server, key,
             stop = asyncio.Event()
             traffic = asyncio.create_task(cycle(client, stop))
             await aeventually(lambda: stats(client)["released"])
-            time.sleep(0.5)
-            await iterations(iterations_between)
-            time.sleep(0.5)
+            for _ in range(4):
+                time.sleep(0.5)
+                await iterations(iterations_between)
             await iterations(10)
             stop.set()
             await traffic
