@@ -16,6 +16,7 @@ from .._events import Observation
 from .._log import log, printable
 from .._session.session import Session, session_of
 from .._transport.clients import Client
+from .._transport.errors import Cause
 from ..exceptions import LockError, LockLostError, LockNotOwnedError, Reason, lock_error
 from .deadlock import check_self_wait
 from .protocols import LossCallback
@@ -163,10 +164,10 @@ class KeyHold(_core.Hold[Client, Session]):
     def _on_self_wait(self, held: KeyHold, unlimited: bool, same_lock: bool) -> None:
         check_self_wait(self, held, unlimited=unlimited, same_lock=same_lock, suspended=held.is_suspended())
 
-    def _on_acquire_failed(self, session: Session, cause: str, error: Failure) -> NoReturn:
+    def _on_acquire_failed(self, session: Session, cause: Cause, error: Failure) -> NoReturn:
         raise session.error_of(self.key, cause, error)
 
-    def _on_release_failed(self, session: Session | None, cause: str, error: Failure) -> None:
+    def _on_release_failed(self, session: Session | None, cause: Cause, error: Failure) -> None:
         if session is None or cause in ("lost", "not owned"):
             if self.release_outcome is ReleaseOutcome.NOT_HELD and self.on_lost is None:
                 self.reported = True  # an earlier release has raised it
@@ -201,9 +202,9 @@ class KeyHold(_core.Hold[Client, Session]):
     def _on_event(
         self,
         session: Session,
-        cause: str,
+        cause: Cause,
         error: Failure,
-        extension: asyncio.Future[tuple[str, Failure]] | None,
+        extension: asyncio.Future[tuple[Cause, Failure]] | None,
     ) -> None:
         """Handle the reply to an extension, or the end of the lease without a release."""
         try:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from .._compat.frames import Scope, is_suspended
 from .._session.session import Session
+from .._transport.errors import Cause
 from .hold import Failure, KeyHold
 from .mutex import Mutex
 from .operation import Batch
@@ -76,9 +77,9 @@ class InnerHold(KeyHold):
     def _on_event(
         self,
         session: Session,
-        cause: str,
+        cause: Cause,
         error: Failure,
-        extension: asyncio.Future[tuple[str, Failure]] | None,
+        extension: asyncio.Future[tuple[Cause, Failure]] | None,
     ) -> None:
         super()._on_event(session, cause, error, extension)
         if cause in ("lost", "closed"):

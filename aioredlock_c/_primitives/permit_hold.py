@@ -8,6 +8,7 @@ from typing import NoReturn, Protocol
 
 from .._core import Operation
 from .._session.session import Session
+from .._transport.errors import Cause
 from .hold import Failure, KeyHold
 
 
@@ -63,16 +64,16 @@ class PermitHold(KeyHold):
         self.reporter.hold_ends(self.number)
         super()._on_collected()
 
-    def _on_acquire_failed(self, session: Session, cause: str, error: Failure) -> NoReturn:
+    def _on_acquire_failed(self, session: Session, cause: Cause, error: Failure) -> NoReturn:
         self.closed = cause == "closed"
         super()._on_acquire_failed(session, cause, error)
 
     def _on_event(
         self,
         session: Session,
-        cause: str,
+        cause: Cause,
         error: Failure,
-        extension: asyncio.Future[tuple[str, Failure]] | None,
+        extension: asyncio.Future[tuple[Cause, Failure]] | None,
     ) -> None:
         if cause in ("lost", "closed"):
             self.reporter.hold_ends_on_loop(self.number)

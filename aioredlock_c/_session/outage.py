@@ -13,7 +13,15 @@ from .._compat.event_loop import jitter
 from .._core import Session
 from .._log import log, printable
 from .._transport.base import Route
-from .._transport.errors import CLOSED, NO_REPLY, forbids_scripts, is_permanent, with_message
+from .._transport.errors import (
+    CLOSED,
+    NO_REPLY,
+    Cause,
+    forbids_scripts,
+    is_permanent,
+    with_cause,
+    with_message,
+)
 
 LOG_THRESHOLD = 1.0  # seconds; a shorter outage is not logged
 BASE_BACKOFF = 0.05  # seconds over which reconnects are spread; doubles with each failure
@@ -109,11 +117,11 @@ class Outage:
         if client is not None:
             _proven_clients.add(client)
 
-    def error_of(self, key: str, cause: str, refusal: str | Exception | None) -> Exception:
+    def error_of(self, subject: str, cause: Cause, refusal: str | Exception | None) -> Exception:
         """Return the exception for a failed lock operation, from the client's own library.
 
         Args:
-            key: The key that the message names.
+            subject: What the message begins with, such as "lock 'name'".
             cause: Why the engine ended the operation.
             refusal: The server's error reply, or the exception of a relay's client.
 
@@ -121,19 +129,22 @@ class Outage:
             A new exception with a complete message, except that a relay's exception is returned as it is. That object
             belongs to the application and may reach several waiters: do not modify it.
         """
-        errors = self._route.errors
         if isinstance(refusal, Exception):
             return refusal
+        return with_cause(self._new_error(subject, cause, refusal), cause)
+
+    def _new_error(self, subject: str, cause: Cause, refusal: str | None) -> Exception:
+        errors = self._route.errors
         if cause == "no memory":
             return MemoryError()
         if cause in ("server error", "moved") and refusal is not None:
             error = self._route.server_error(refusal)
             advice = _CLUSTER_ADVICE if cause == "moved" else ""
-            error.args = (f"lock {key!r}: {error}{advice}", *error.args[1:])
+            error.args = (f"{subject}: {error}{advice}", *error.args[1:])
             return error
         if cause == "unreachable" and self.error is not None:  # each waiter gets its own copy
             advice = _SCRIPT_ADVICE if forbids_scripts(self.error) else ""
-            error = with_message(self.error, f"lock {key!r}: {self.error}{advice}", errors.ConnectionError)
+            error = with_message(self.error, f"{subject}: {self.error}{advice}", errors.ConnectionError)
             error.__cause__ = self.error
             return error
         kind, text = {
@@ -143,11 +154,12 @@ class Outage:
                 "too few replicas have acknowledged the lock in time for protect_locks()",
             ),
             "server error": (errors.ResponseError, "the server replied with an error"),
+            "cut": (errors.ConnectionError, "the connection was lost before the server's reply"),
             "closed": (errors.ConnectionError, CLOSED),
             "unreachable": (
                 errors.ConnectionError,
                 "connecting to the server took too long. Check its address and the network",
             ),
         }.get(cause, (RuntimeError, f"internal error: {cause}. Please report this as a bug"))
-        made: Exception = kind(f"lock {key!r}: {text}")
+        made: Exception = kind(f"{subject}: {text}")
         return made

@@ -5,6 +5,17 @@ from __future__ import annotations
 import re
 import socket
 from collections.abc import Iterator
+from typing import Literal, TypeAlias
+
+# How the engine has ended an operation: `enum arl_cause` of src/core/arl.h, and "not held" for a release of nothing.
+Cause: TypeAlias = Literal[
+    "done", "gave up", "lost", "not owned", "not held", "server error", "unreachable", "no answer", "moved",
+    "no memory", "closed", "deferred", "unreplicated", "cut",
+]  # fmt: skip
+# The lock connection has failed. The engine reconnects, and knows whether that is of any use.
+CONNECTION_FAILURES: frozenset[Cause] = frozenset({"unreachable", "no answer", "cut"})
+# Failures of one attempt about which a wait in the engine can decide: it outlasts them, or raises them again.
+SERVER_FAILURES: frozenset[Cause] = CONNECTION_FAILURES | {"server error", "unreplicated"}
 
 # Resolver errors that mean "no such name", as opposed to "try again".
 _NO_NAME = frozenset(
@@ -42,11 +53,26 @@ def chain(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def with_message(error: Exception, text: str, default: type[Exception] = ConnectionError) -> Exception:
-    """Return a new exception of the same class with another message."""
+    """Return a new exception of the same class and `cause_of`, with another message."""
     try:
-        return type(error)(text)
+        copy = type(error)(text)
     except Exception:  # its class requires other arguments
-        return default(text)
+        copy = default(text)
+    return copy if (cause := cause_of(error)) is None else with_cause(copy, cause)
+
+
+def with_cause(error: Exception, cause: Cause) -> Exception:
+    """Record why the engine has ended an operation, on an exception that we have created for it."""
+    vars(error)["_arl_cause"] = cause
+    return error
+
+
+def cause_of(error: BaseException) -> Cause | None:
+    """Return what `with_cause` has recorded, or None for an error that does not come from the engine."""
+    return getattr(error, "_arl_cause", None)
+
+
+# ---- which errors are transient ----
 
 
 def is_outage(error: BaseException) -> bool:
@@ -84,9 +110,14 @@ def is_permanent(error: Exception, has_worked: bool) -> bool:
 
 
 def is_transient(error: Exception) -> bool:
-    """Tell whether a command that the application's client has sent is worth repeating."""
+    """Tell whether a command is worth repeating, on a server that has worked."""
+    if (cause := cause_of(error)) is not None and cause != "server error":
+        return cause in SERVER_FAILURES
     routing = {"ClusterError", "RedisClusterException", "ValkeyClusterException"} & names_of(error)
     return not is_permanent(error, has_worked=bool(routing) or is_outage(error))
+
+
+# ---- advice ----
 
 
 def forbids_scripts(error: object) -> bool:

@@ -172,6 +172,19 @@ static PyObject *hold_disown(PyObject *self, PyObject *Py_UNUSED(unused))
     Py_RETURN_NONE;
 }
 
+static PyObject *hold_adopt_wait(PyObject *self, PyObject *wait)
+{
+    GUARD;
+    enum arl_limit limit;
+    arl_ns patience;
+
+    if (options_read_wait(wait, &limit, &patience) < 0)
+        return NULL;
+    if (AS_HOLD(self)->handle != NULL)
+        arl_set_limit(AS_HOLD(self)->handle, limit, patience);
+    Py_RETURN_NONE;
+}
+
 static PyObject *hold_send_release(PyObject *self, PyObject *args)
 {
     GUARD;
@@ -327,6 +340,7 @@ static PyMethodDef hold_methods[] = {
     {"abandon", hold_abandon, METH_NOARGS, NULL},
     {"detach", hold_detach, METH_NOARGS, NULL},
     {"disown", hold_disown, METH_NOARGS, NULL},
+    {"adopt_wait", hold_adopt_wait, METH_O, NULL},
     {"remaining", hold_remaining_seconds, METH_NOARGS, NULL},
     {"fail_acquire", hold_fail_acquire, METH_O, NULL},
     {"__class_getitem__", Py_GenericAlias, METH_O | METH_CLASS, NULL},

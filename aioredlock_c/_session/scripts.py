@@ -1,0 +1,78 @@
+"""Run the scripts of read-write locks and semaphores on the lock connection, through the engine.
+
+The client's pool is no substitute: it may be exhausted, closed already, or bound to another event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Sequence
+from typing import TypeAlias
+
+from .._core import Session
+from .._transport.base import Route
+from .._transport.clients import Client
+from .._transport.detect import encoding_of
+from .._transport.errors import Cause, with_message
+from .._transport.queries import Script, run_script
+from .._transport.resp import packed
+from .outage import Outage
+
+_Reply: TypeAlias = list[str] | str | None  # the result, or the text of an error reply
+
+
+class Scripts:
+    """The scripts that a session has submitted to its engine: see `arl_submit` in src/core/arl.h."""
+
+    def __init__(self, session: Session, route: Route, outage: Outage) -> None:
+        self._session, self._route, self._outage = session, route, outage
+        self._numbers: dict[Script, int] = {}
+        self._tickets = itertools.count()
+        self._pending: dict[int, asyncio.Future[tuple[Cause, _Reply]]] = {}  # by ticket
+
+    async def run(
+        self, subject: str, client: Client, script: Script, keys: Sequence[str], arguments: Sequence[str]
+    ) -> list[str]:
+        """Like `run_on_client`, which serves a relay, a redirect, and a session that has closed."""
+        route, session = self._route, self._session
+        if route.supports_watchdog and not session._ended:
+            encoding = encoding_of(client)
+            words = len(keys), *(key.encode(encoding, "surrogateescape") for key in keys), *arguments
+            cause, reply = await self._submit(script, words)
+            if cause == "cut" and not session._ended:  # like a lock's attempt, it gets the next connection
+                cause, reply = await self._submit(script, words)
+            if isinstance(reply, list):
+                return reply
+            if not (route.is_cluster and reply and reply.startswith(("MOVED ", "ASK ", "TRYAGAIN "))):
+                raise self._outage.error_of(subject, "closed" if session._ended else cause, reply)
+        return await run_on_client(subject, client, script, keys, arguments, route.reply_timeout)
+
+    def _submit(self, script: Script, words: Sequence[object]) -> asyncio.Future[tuple[Cause, _Reply]]:
+        ticket, number = next(self._tickets), self._numbers.setdefault(script, len(self._numbers))
+        outcome = self._pending[ticket] = self._session.loop.create_future()
+        _, _, body = packed(*words).partition(b"\n")
+        self._session._submit(ticket, number, script.text.encode(), script.sha.encode(), len(words), body)
+        return outcome
+
+    def finish(self, ticket: int, cause: Cause, reply: _Reply) -> None:
+        """Pass on a script's outcome, unless its caller has left."""
+        outcome = self._pending.pop(ticket)
+        if not outcome.done():
+            outcome.set_result((cause, reply))
+
+
+async def run_on_client(
+    subject: str, client: Client, script: Script, keys: Sequence[str], arguments: Sequence[str], limit: float
+) -> list[str]:
+    """Like `run_script`. The message of an error begins with `subject`, such as "lock 'name'"."""
+    # In a task of its own: redis-py uses `wait_for`, which can swallow a cancellation before Python 3.12.
+    task = asyncio.ensure_future(run_script(client, script, keys, arguments, limit))
+    task.add_done_callback(lambda _: task.cancelled() or task.exception())  # the caller may have left by then
+    try:
+        await asyncio.wait([task])
+        return task.result()
+    except Exception as error:
+        raise with_message(error, f"{subject}: {error}") from error.__cause__
+    finally:
+        task.cancel()
