@@ -13,8 +13,9 @@ from collections.abc import Callable
 from time import sleep  # applications' tests replace time.sleep
 
 from . import _core
+from ._compat.clock import lease_time
 from ._compat.event_loop import running_loop
-from ._memory_store import MemoryStore, as_text, lease_clock
+from ._memory_store import MemoryStore, as_text
 from ._session.renewal import NO_BARRIER, Lease, report_renewal
 from ._session.session import Session
 
@@ -52,7 +53,7 @@ class FakeClock:
             at_most: The maximum step in seconds.
         """
         with self._mutex:
-            now, sessions, own_loop = lease_clock(), self.sessions(), running_loop()
+            now, sessions, own_loop = lease_time(), self.sessions(), running_loop()
             step, lagging = at_most, []
             for session in sessions:
                 renews = not (self._store.is_down or session.loop.is_closed())

@@ -11,6 +11,7 @@ from typing import NamedTuple, TypeAlias
 from redis.exceptions import ResponseError
 
 from . import _core
+from ._compat.clock import lease_time
 from ._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, related_key
 from ._primitives.reader_scripts import DRAIN_READERS, LIST_READERS, UPDATE_READERS
 from ._transport.queries import FENCE_SCRIPT, KEY_TTL
@@ -25,11 +26,6 @@ Reply: TypeAlias = bytes | int | list[str] | None
 class _Record(NamedTuple):
     value: str
     expires_at: float = math.inf
-
-
-def lease_clock() -> float:
-    """Return the seconds on the clock of leases, which tests advance."""
-    return _core._skip(0)
 
 
 def as_text(word: str | bytes | int) -> str:
@@ -136,7 +132,7 @@ class MemoryStore:
                 case "SET", [key, value, "NX", "PX", ttl_ms]:
                     if self._get(key) is not None:
                         return None
-                    self._strings[key] = _Record(value, lease_clock() + int(ttl_ms) / 1000)
+                    self._strings[key] = _Record(value, lease_time() + int(ttl_ms) / 1000)
                     return True
                 case "GET", [key]:
                     found = self._get(key)
@@ -150,7 +146,7 @@ class MemoryStore:
         if is_permit and self._strings.get(semaphore) == _Record(TAKEN):  # its limit is unknown
             self._strings.setdefault(key, _Record(TAKEN))
         record = self._strings.get(key)
-        return record.value if record and lease_clock() < record.expires_at else None
+        return record.value if record and lease_time() < record.expires_at else None
 
     def _has_uuid(self, key: str, uuid: str) -> bool:
         return (self._get(key) or "")[:UUID_LENGTH] == uuid
@@ -170,7 +166,7 @@ class MemoryStore:
     def _check(self, key: str, value: str, min_ttl_ms: str) -> int:
         if self._get(key) != value:
             return self._report_loss(key, value)
-        now = lease_clock()
+        now = lease_time()
         ttl = max(self._strings[key].expires_at - now, int(min_ttl_ms) / 1000)
         self._strings[key] = _Record(value, now + ttl)
         return round(ttl * 1000)

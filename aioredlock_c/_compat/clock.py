@@ -10,13 +10,18 @@ import time
 import types
 from collections.abc import Callable
 
-from .._core import _monotonic
+from .._core import _monotonic, _skip
 from . import gevent
 
 
 def monotonic() -> float:
     """Return the system's monotonic clock in seconds. Do not compare the result with `time.monotonic()`."""
     return _monotonic()
+
+
+def lease_time() -> float:
+    """Return the engine's clock in seconds. Unlike `monotonic`, `testing.server()` advances it."""
+    return _skip(0)
 
 
 class RealTimeLoop(asyncio.AbstractEventLoop):

@@ -10,7 +10,7 @@ from .hold_group import HoldGroup
 from .inner_hold import InnerHold
 from .mutex import Mutex
 from .owners import Caller
-from .steps import Steps, run_steps
+from .steps import BusyError, Steps, run_steps
 
 
 async def acquire_all(mutexes: Sequence[Mutex], group: HoldGroup, caller: Caller, wait: WaitPolicy) -> bool:
@@ -41,16 +41,31 @@ async def acquire_all(mutexes: Sequence[Mutex], group: HoldGroup, caller: Caller
 async def _take_in_order(
     mutexes: Sequence[Mutex], reentered: Sequence[InnerHold], steps: Steps
 ) -> list[InnerHold]:
-    # The first key alone: two callers that tried all keys at once could each get some, and both fail.
-    holds = [await steps.take(InnerHold.of(mutexes[0], steps.owner))]
-    holds += await steps.try_each(mutexes[1:])
-    refused = next((index for index, hold in enumerate(holds) if not hold.acquired), None)
-    older = list(reentered)
-    if refused is not None:
-        steps.release(holds[refused:])  # to keep a later key while waiting for an earlier one could deadlock
-        for index in range(refused, len(mutexes)):
-            holds[index] = await steps.take(InnerHold.of(mutexes[index], steps.owner))
-        older += holds[:-1]
-    if older:
+    holds: list[InnerHold] = []
+    size, waits, before_wait = len(mutexes), 0, 0
+    while len(holds) < len(mutexes):
+        if waits > 1 and steps.deadline.time_left() <= 0:
+            raise BusyError
+        # The first key alone: two callers that tried all keys at once could each get some, and both fail.
+        waits, before_wait = waits + 1, len(holds)
+        holds.append(await steps.take(InnerHold.of(mutexes[len(holds)], steps.owner)))
+        size = await _take_free(mutexes, holds, size, steps)
+        if waits > 1:
+            size = max(size // 2, 1)  # so that the attempts wasted on many conflicts stay linear
+    if older := [*reentered, *holds[:before_wait]]:
         await steps.verify(older)  # one may have been deleted during the wait
     return holds
+
+
+async def _take_free(mutexes: Sequence[Mutex], holds: list[InnerHold], size: int, steps: Steps) -> int:
+    """Add the next keys to `holds` in growing batches, up to the first that is refused. Return the last batch size."""
+    while batch := await steps.try_each(mutexes[len(holds) : len(holds) + size]):
+        for index, hold in enumerate(batch):
+            if not hold.acquired:
+                steps.release(
+                    batch[index:]
+                )  # to keep a later key while waiting for an earlier one could deadlock
+                return size
+            holds.append(hold)
+        size *= 2
+    return size

@@ -2,22 +2,32 @@
 
 from __future__ import annotations
 
-from .._core import _skip
+from .._compat.clock import lease_time
 from .._options import WaitLimit, WaitPolicy, wait_policy
+from .._session.session import moments, was_closed_since
+from .._transport.clients import Client
+from .._transport.errors import CLOSED
+from .._transport.redis_py import errors_of
 
 MIN_WAIT = 0.001  # seconds; no time at all would mean one attempt, with the client's whole reply timeout
 MIN_REPLY_TIME = 1.0  # seconds that a reply may take even if the timeout ends sooner
 
 
 class Deadline:
-    """The end of a wait, by the clock of leases, which `testing.server()` advances."""
+    """The end of a wait: its timeout, by the clock of leases, or `aclose()`."""
 
     def __init__(self, wait: WaitPolicy) -> None:
-        self.wait, self._end = wait, _skip(0) + wait.timeout
+        self.wait, self._end = wait, lease_time() + wait.timeout
+        self._began = next(moments)
+
+    def ensure_open(self, client: Client, name: str) -> None:
+        """Raise the client's ConnectionError after `aclose()`. Between two steps, the engine cannot end the wait."""
+        if was_closed_since(client, self._began):
+            raise errors_of(type(client)).ConnectionError(f"lock {name!r}: {CLOSED}")
 
     def time_left(self) -> float:
         """Return the seconds until the wait ends; zero or less for a single attempt."""
-        return self._end - _skip(0)
+        return self._end - lease_time()
 
     def rest(self) -> WaitPolicy:
         """Return the policy for the next step."""

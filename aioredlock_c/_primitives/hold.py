@@ -59,6 +59,7 @@ class KeyHold(_core.Hold[Client, Session]):
         on_lost: The loss callback for the lock's `on_lost` argument. Without one, a loss is logged.
         observation: The timing for `watch_locks`.
         keeps_token: This timed hold has ended, with its event loop or by `do_release`, but `local.token` remains.
+        failure: Why the engine has ended its acquire with an error. A relay's exception cannot carry that.
         exiting: An exit is ending its block, so no other exit may choose it.
         note_loss: Gets `entry_number` after a loss. A semaphore's table has thousands of permits, for which a loss
             callback each would be costly.
@@ -67,6 +68,7 @@ class KeyHold(_core.Hold[Client, Session]):
     on_lost: LossCallback | None = None
     observation: Observation | None = None
     release_outcome = ReleaseOutcome.RELEASED
+    failure: Cause | None = None
     keeps_token = exiting = False
     note_loss: Callable[[int], None] | None = None
     entry_number = 0
@@ -165,6 +167,7 @@ class KeyHold(_core.Hold[Client, Session]):
         check_self_wait(self, held, unlimited=unlimited, same_lock=same_lock, suspended=held.is_suspended())
 
     def _on_acquire_failed(self, session: Session, cause: Cause, error: Failure) -> NoReturn:
+        self.failure = cause
         raise session.error_of(self.key, cause, error)
 
     def _on_release_failed(self, session: Session | None, cause: Cause, error: Failure) -> None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import Protocol, TypeVar
 
-from .._compat import clock
 from .._core import Operation
+from .._session.session import Session
+from .._session.silence import wait_for_reply
+from .hold import KeyHold
 
 T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
@@ -41,18 +43,25 @@ class Batch:
     def __init__(self) -> None:
         self.errors: list[BaseException] = []
         self._running = 0
+        self._sessions: set[Session] = set()
         self._finished = asyncio.Event()
 
-    def start(self, operation: Operation[object]) -> None:
-        """Start an operation now."""
+    def start(self, hold: KeyHold, operation: Operation[object]) -> None:
+        """Start an operation of `hold` now."""
         self._running += 1
         self._finished.clear()
         drive(operation, self)
+        if hold.session is not None:
+            self._sessions.add(hold.session)
 
-    async def wait(self, timeout: float | None = None) -> None:
-        """Wait until all have ended, for at most `timeout` seconds. They continue if this is cancelled."""
+    async def wait(self, timeout: float | None = None) -> bool:
+        """Wait like `wait_for_reply`, and return whether all have ended. They continue if this is cancelled."""
         if self._running:
-            await (self._finished.wait() if timeout is None else clock.wait(self._finished, timeout))
+            await wait_for_reply(self._finished, timeout, self._silent_for)
+        return not self._running
+
+    def _silent_for(self) -> float:
+        return max((session._silent_for() for session in self._sessions), default=0.0)
 
     def set_result(self, result: object, /) -> None:
         """See `Receiver`."""

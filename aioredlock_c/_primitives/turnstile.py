@@ -1,4 +1,4 @@
-"""Let all waiting readers of an event loop use the turn that the first of them gets."""
+"""Let all readers of an event loop that wait for a key share it when the first of them gets it."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ class Turnstile:
     def __init__(self) -> None:
         self._turns: dict[InnerHold, _Turn | None] = {}  # by each reader's own hold; None while it waits
 
-    async def wait(self, own: InnerHold, steps: Steps) -> None:
-        """Wait until this reader or another has the turn. Call `leave` afterwards, even if this raises."""
+    async def wait(self, own: InnerHold, steps: Steps) -> InnerHold:
+        """Wait until this reader or another has the key, and return that hold. Call `leave` even if this raises."""
         self._turns[own] = None
         with contextlib.suppress(_InvitedError):
             await steps.wait_for(own)
@@ -36,6 +36,9 @@ class Turnstile:
             self._turns.update(dict.fromkeys([own, *invited], turn))
             for other in invited:
                 other.fail_acquire(_InvitedError())
+        shared = self._turns[own]
+        assert shared is not None
+        return shared.hold
 
     def leave(self, own: InnerHold) -> None:
         """Give up this reader's share of the turn."""

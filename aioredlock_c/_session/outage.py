@@ -9,7 +9,7 @@ from __future__ import annotations
 import weakref
 
 from .._compat import clock
-from .._compat.event_loop import jitter
+from .._compat.event_loop import backoff, jitter
 from .._core import Session
 from .._log import log, printable
 from .._transport.base import Route
@@ -25,7 +25,6 @@ from .._transport.errors import (
 
 LOG_THRESHOLD = 1.0  # seconds; a shorter outage is not logged
 BASE_BACKOFF = 0.05  # seconds over which reconnects are spread; doubles with each failure
-MAX_DOUBLINGS = 9
 
 _SCRIPT_ADVICE = (
     ". Locks need Lua scripts for renewal and release: grant the ACL permission +eval, load Valkey's lua module, "
@@ -61,9 +60,8 @@ class Outage:
         permanent = is_permanent(error, route.client_of(session.pool()) in _proven_clients)
         session._unreachable(permanent=permanent, elapsed=clock.monotonic() - started_at)
         route.has_failed(session)
-        exponential = BASE_BACKOFF * 2.0 ** min(self._failures, MAX_DOUBLINGS)
         # Leave time for several attempts before a lease expires.
-        return min(exponential, route.max_backoff, session._connect_budget() / 4) * jitter.uniform(0.5, 1.0)
+        return backoff(BASE_BACKOFF, self._failures, min(route.max_backoff, session._connect_budget() / 4))
 
     def transient_error(self) -> None:
         """Record a transient error reply. Thousands of locks may receive it at once, which counts as one failure."""

@@ -117,6 +117,12 @@ def is_transient(error: Exception) -> bool:
     return not is_permanent(error, has_worked=bool(routing) or is_outage(error))
 
 
+def is_query_transient(error: Exception, has_worked: bool) -> bool:
+    """Like `is_transient`, for a query that may be a client's first command. See `is_permanent` for `has_worked`."""
+    unreachable = {"ConnectionError", "RedisClusterException", "ValkeyClusterException"} & names_of(error)
+    return not is_permanent(error, has_worked and bool(unreachable))
+
+
 # ---- advice ----
 
 

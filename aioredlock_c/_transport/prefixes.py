@@ -22,7 +22,7 @@ from .clients import Client
 from .detect import effective_client, encoding_of
 from .detect import may_rewrite_keys as may_rewrite_keys
 from .dry_run import DryRun
-from .errors import is_permanent, names_of
+from .errors import is_query_transient
 from .overrides import record_rewrite
 from .queries import QUERY_TIMEOUT, send, send_sync, written_key
 from .redis_py import pool_or_client
@@ -93,7 +93,7 @@ class _Backoff:
     def __init__(self, client: Client, timeout: float) -> None:
         self._client, self._waits = client, timeout > 0
         self._deadline = _monotonic() + timeout
-        self._delay = FIRST_RETRY_DELAY
+        self._failures = 0
 
     def remaining(self) -> float:
         return self._deadline - _monotonic()
@@ -104,17 +104,12 @@ class _Backoff:
     def delay_after(self, error: Exception) -> float | None:
         """Return the seconds to sleep before the next attempt, or None to give up."""
         remaining = self.remaining()
-        if remaining <= 0 or not self._is_transient(error):
+        if remaining <= 0 or not is_query_transient(
+            error, id(pool_or_client(self._client)) in _working_pools
+        ):
             return None
-        delay = min(compat.jitter.uniform(self._delay / 2, self._delay), remaining)
-        self._delay = min(self._delay * 2, MAX_RETRY_DELAY)
-        return delay
-
-    def _is_transient(self, error: Exception) -> bool:
-        unreachable = {"ConnectionError", "RedisClusterException", "ValkeyClusterException"} & names_of(error)
-        return not is_permanent(
-            error, bool(unreachable) and id(pool_or_client(self._client)) in _working_pools
-        )
+        self._failures += 1
+        return min(compat.backoff(FIRST_RETRY_DELAY, self._failures - 1, MAX_RETRY_DELAY), remaining)
 
 
 def decoded(client: Client, name: str | bytes) -> str:
