@@ -9,11 +9,11 @@ from .. import _arguments
 from .._compat.frames import Scope
 from .._keys import permit_key
 from .._options import LockOptions, WaitPolicy
-from .._primitives.any_of import Cursor
 from .._primitives.any_permit import AnyPermit
-from .._primitives.board import MAX_WITHOUT_BOARD, Board, Permits
+from .._primitives.board import Board
 from .._primitives.hold import KeyHold
 from .._primitives.owners import Caller
+from .._primitives.permits import MAX_WITHOUT_BOARD, Cursor, Permits
 from .._primitives.protocols import Primitive
 from .._transport.clients import Client
 from .._transport.detect import pools_of
@@ -68,8 +68,8 @@ class SemaphoreBase(SharedBase[KeyHold, HandleT]):
         if self.limit > MAX_WITHOUT_BOARD:
             server_name = await self._arl_server_key(self.name, runner)
         permits = self._arl_permits(server_name)
-        board = Board.of(permits)
-        first = 1 if board is None else await runner.on_loop(board.peek)
+        board = Board(permits)
+        first = await runner.on_loop(board.peek) if board.is_usable() else 1
         if first is None:
             return True
         # A process that does not use the board may hold a permit that is not claimed.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import NoReturn, Protocol
+from typing import Protocol
 
 from .._core import Operation
 from .._session.session import Session
@@ -26,15 +26,10 @@ class Reporter(Protocol):
 
 
 class PermitHold(KeyHold):
-    """Notifies its reporter however it ends.
-
-    Attributes:
-        closed: The acquire failed because of `aclose()` or the end of the event loop.
-    """
+    """Notifies its reporter however it ends."""
 
     number: int
     reporter: Reporter
-    closed = False
 
     def release_key(self) -> Operation[None]:
         """Like `release`, without waiting for the board."""
@@ -63,10 +58,6 @@ class PermitHold(KeyHold):
     def _on_collected(self) -> None:
         self.reporter.hold_ends(self.number)
         super()._on_collected()
-
-    def _on_acquire_failed(self, session: Session, cause: Cause, error: Failure) -> NoReturn:
-        self.closed = cause == "closed"
-        super()._on_acquire_failed(session, cause, error)
 
     def _on_event(
         self,

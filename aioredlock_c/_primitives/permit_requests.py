@@ -7,15 +7,25 @@ import enum
 import itertools
 from collections import OrderedDict
 from dataclasses import dataclass, field
+from typing import TypeAlias
 
+from .._options import LockOptions
 from .hold import KeyHold
+from .permit_hold import PermitHold
+from .permits import Cursor, Permits
+
+Lease: TypeAlias = tuple[float, bool, float]
+
+
+def lease_of(options: LockOptions) -> Lease:
+    """Return the options that the engine fixes when it acquires a key. A permit suits any caller that has the same."""
+    return options.ttl, options.renewed, options.stall_limit
 
 
 class Refusal(enum.Enum):
     """Why a request ends without a permit or an error."""
 
     FULL = enum.auto()
-    NO_BOARD = enum.auto()  # the caller must search the permits itself
 
 
 class FinishedError(Exception):
@@ -31,8 +41,10 @@ class Request:
         bell: The caller's wait in the engine.
     """
 
+    permits: Permits
+    cursor: Cursor
     blocking: bool
-    outcome: KeyHold | Exception | Refusal | None = None
+    outcome: PermitHold | Exception | Refusal | None = None
     answered: asyncio.Event = field(default_factory=asyncio.Event)
     bell: KeyHold | None = None
 
@@ -47,7 +59,8 @@ class Requests:
     def __init__(self) -> None:
         self.blocking = 0
         self._all: OrderedDict[Request, None] = OrderedDict()
-        self._unanswered: set[Request] = set()
+        self._by_lease: dict[Lease, OrderedDict[Request, None]] = {}
+        self._unanswered: OrderedDict[Request, None] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._all)
@@ -56,38 +69,55 @@ class Requests:
         """Append a request. One that is present keeps its place, and needs another answer."""
         if request not in self._all:
             self._all[request] = None
+            self._by_lease.setdefault(lease_of(request.permits.options), OrderedDict())[request] = None
             self.blocking += request.blocking
         request.answered.clear()
-        self._unanswered.add(request)
+        self._unanswered[request] = None
 
     def discard(self, request: Request) -> None:
         """Remove a request."""
         if request in self._all:
             del self._all[request]
             self.blocking -= request.blocking
-            self._unanswered.discard(request)
+            self._unanswered.pop(request, None)
+            lease = lease_of(request.permits.options)
+            del self._by_lease[lease][request]
+            if not self._by_lease[lease]:
+                del self._by_lease[lease]
+
+    def served_by(self, position: int) -> Request:
+        """Return a request with the lease that is needed once so many older requests have been served."""
+        skip = position % len(self._all) if len(self._by_lease) > 1 else 0
+        return next(itertools.islice(self._all, skip, None))
+
+    def oldest_with(self, lease: Lease) -> Request | None:
+        """Return the request that gets the next permit with this lease."""
+        return next(iter(self._by_lease.get(lease, ())), None)
 
     def needs_answer(self, request: Request) -> bool:
         """Tell whether a request has neither an outcome nor been told to wait."""
         return request in self._unanswered
 
-    def unanswered(self, skip: int = 0) -> set[Request]:
+    def unanswered(self, skip: int = 0) -> list[Request]:
         """Return those that need an answer, except among the `skip` oldest requests."""
-        return self._unanswered.difference(itertools.islice(self._all, skip)) if self._unanswered else set()
+        oldest = set(itertools.islice(self._all, skip)) if self._unanswered else set()
+        return [request for request in self._unanswered if request not in oldest]
 
     def turn_down(self, request: Request, outcome: Exception | Refusal) -> None:
         """Let a blocking request wait, and end any other with `outcome`."""
         if request.blocking:
-            self._unanswered.discard(request)
+            self._unanswered.pop(request, None)
             request.answered.set()
         else:
-            self._finish(request, outcome)
+            self.finish(request, outcome)
 
-    def finish_oldest(self, outcome: KeyHold | Exception | Refusal) -> None:
-        """End the oldest request."""
-        self._finish(next(iter(self._all)), outcome)
+    def fail_all(self, error: Exception) -> None:
+        """End every request."""
+        while self._all:
+            self.finish(next(iter(self._all)), error)
 
-    def _finish(self, request: Request, outcome: KeyHold | Exception | Refusal) -> None:
+    def finish(self, request: Request, outcome: PermitHold | Exception | Refusal) -> None:
+        """End a request."""
         self.discard(request)
         request.outcome = outcome
         request.answered.set()

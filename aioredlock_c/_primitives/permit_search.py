@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import math
 import weakref
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from .._compat import clock
 from .._compat.event_loop import jitter
 from .._core import Operation
 from .._options import ONE_ATTEMPT, WAIT_FOREVER, WaitPolicy
 from .._session.session import Session
-from .board import FREE, UNKNOWN, Permits
+from .._transport.errors import SERVER_FAILURES
+from .board import FREE, UNKNOWN
 from .permit_claims import Claims
 from .permit_hold import PermitHold, Reporter
-from .permit_requests import Requests
+from .permit_requests import Lease, Request, Requests, lease_of
 
 GUESS_RANGE = 1024  # permits; each one that is ever used may leave a key of fence()
 MAX_GUESSES = 16  # permits that are tried or held without the board's knowledge
@@ -29,8 +30,13 @@ class Supervisor(Reporter, Protocol):
     def search_changed(self) -> None:
         """Handle the end of an attempt."""
 
-    def attempt_failed(self, error: Exception, *, closed: bool) -> None:
-        """Handle an error of the engine. `closed`: it results from `aclose()` or the end of the loop."""
+    def attempt_failed(self, error: Exception) -> None:
+        """Handle an error that may be transient."""
+
+
+class _Acquire(NamedTuple):
+    hold: PermitHold
+    operation: Operation[PermitHold | None]
 
 
 class Search:
@@ -47,14 +53,14 @@ class Search:
         board_is_full: The latest script said so. A guess could only take a permit that is offered to others.
     """
 
-    def __init__(self, permits: Permits, requests: Requests, claims: Claims, supervisor: Supervisor) -> None:
-        self._permits, self._requests, self._claims = permits, requests, claims
+    def __init__(self, limit: int, requests: Requests, claims: Claims, supervisor: Supervisor) -> None:
+        self._limit, self._requests, self._claims = limit, requests, claims
         self._supervisor_ref = weakref.ref(supervisor)  # a cycle would keep the application's client alive
-        self.attempts: dict[int, Operation[PermitHold | None]] = {}
+        self.attempts: dict[int, _Acquire] = {}
         self.session: Session | None = None
         self.error: Exception | None = None
         self.replied_at = -math.inf
-        self._waits: dict[int, Operation[PermitHold | None]] = {}
+        self._waits: dict[int, _Acquire] = {}
         self._missed: set[int] = set()  # offered but in use, while no request was blocking
         self._misses = 0
         self.board_is_full = False
@@ -76,18 +82,17 @@ class Search:
 
     def may_guess(self) -> bool:
         """Tell whether the newest request should try a random permit before the board is asked."""
-        allowed = min(self._permits.limit // PERMITS_PER_GUESS, MAX_GUESSES)
+        allowed = min(self._limit // PERMITS_PER_GUESS, MAX_GUESSES)
         return (
             self.shortfall() == 1
             and len(self.attempts) + len(self._claims.unreported) < allowed
-            # A guess also opens the session, whose connection the script uses.
-            and (not self.board_is_full or self.session is None or self.session._ended)
+            and not self.board_is_full
         )
 
     def guess(self) -> None:
         """Try a random permit, unless it is one of ours."""
-        number = jitter.randint(1, min(self._permits.limit, GUESS_RANGE))
-        if number not in self._claims and number not in self.attempts:
+        number = jitter.randint(1, min(self._limit, GUESS_RANGE))
+        if number not in self._claims and number not in self.attempts and number not in self._waits:
             self._start(number, ONE_ATTEMPT)
 
     def try_offer(self, number: int) -> None:
@@ -107,57 +112,104 @@ class Search:
         while self._missed:
             self._claims.give_back(self._missed.pop(), UNKNOWN)
 
+    def wait_for(self, number: int) -> None:
+        """Wait in a permit's own queue, for as long as there are requests."""
+        self._claims.reserve(number)
+        if number not in self._waits and number not in self.attempts:
+            self._start(number, WAIT_FOREVER)
+
+    def stop_waiting(self) -> None:
+        """Leave the queues of all permits, without a report: the board knows nothing of these waits."""
+        self._missed.clear()
+        self._misses = 0
+        self._claims.cancel_reservations()
+        while self._waits:
+            self._waits.popitem()[1].operation.close()
+
     def adjust(self) -> None:
         """Start or end operations after the requests have changed."""
         while self._missed and self._requests.blocking:
-            self._start(self._missed.pop(), WAIT_FOREVER)
+            self.wait_for(self._missed.pop())
         if not self._requests:
             self.error, self._misses = None, 0
             self.forget_misses()
-            for operations in self.attempts, self._waits:
-                while operations:
-                    number, operation = operations.popitem()
-                    operation.close()
+            for acquires in self.attempts, self._waits:
+                while acquires:
+                    number, acquire = acquires.popitem()
+                    acquire.operation.close()
                     self._claims.give_back(number, UNKNOWN)
 
-    def _start(self, number: int, wait: WaitPolicy) -> None:
-        mutex = self._permits.mutex(number)
+    def oldest_session(self) -> Session | None:
+        """Return the session of the attempt that has been unanswered for longest, if any."""
+        return next((acquire.hold.session for acquire in self.attempts.values()), None)
+
+    def new_hold(self, request: Request, number: int) -> PermitHold:
+        """Create a hold with the lease that a request needs."""
+        mutex = request.permits.mutex(number)
         hold = PermitHold(mutex.client, mutex.name, mutex.server_key, mutex.options, None)
         hold.number, hold.reporter, hold.internal_wait = number, self._supervisor, True
-        operations = self.attempts if wait is ONE_ATTEMPT else self._waits
-        operations[number] = hold.acquire(wait)
-        self._step(hold, operations[number])
+        return hold
 
-    def _step(self, hold: PermitHold, operation: Operation[PermitHold | None]) -> None:
-        number = hold.number
-        operations = self.attempts if number in self.attempts else self._waits
+    def deliver(self, hold: PermitHold, request: Request) -> None:
+        """End a request with a permit that has just been acquired."""
+        self.error, hold.redis = None, request.permits.client
+        self._claims.acquired(hold.number, hold)
+        self._requests.finish(request, hold)
+
+    def _start(self, number: int, wait: WaitPolicy) -> None:
+        if not self._requests:  # an earlier attempt has failed them at once
+            self._claims.give_back(number, UNKNOWN)
+            return
+        request = self._requests.served_by(len(self.attempts))
+        hold = self.new_hold(request, number)
+        acquires = self.attempts if wait is ONE_ATTEMPT else self._waits
+        acquires[number] = acquire = _Acquire(hold, hold.acquire(wait))
+        self._step(acquires, acquire, lease_of(request.permits.options))
+
+    def _step(self, acquires: dict[int, _Acquire], acquire: _Acquire, lease: Lease) -> None:
+        (hold, operation), number = acquire, acquire.hold.number
         if not self._requests:
             self.adjust()  # passes a surplus grant on before it counts as held
-        if operations.get(number) is not operation:
+        if acquires.get(number) is not acquire:
+            return
+        if (request := self._requests.oldest_with(lease)) is None:  # those that are left need another lease
+            del acquires[number]
+            operation.close()
+            self._start(number, ONE_ATTEMPT)
             return
         try:
             operation.send(None)
         except StopIteration:
-            del operations[number]
-            self._on_reply(hold, waited=operations is self._waits)
+            del acquires[number]
+            self._on_reply(hold, request, waited=acquires is self._waits)
         except Exception as error:
-            del operations[number]
-            self._claims.give_back(number, UNKNOWN)
-            self.error, self._misses = error, 0
-            self._supervisor.attempt_failed(error, closed=hold.closed)
+            del acquires[number]
+            self._on_error(hold, error, waited=acquires is self._waits)
         else:
             self.session = hold.session
-            operation.add_done_callback(lambda _: self._step(hold, operation))
+            operation.add_done_callback(lambda _: self._step(acquires, acquire, lease))
             return
         self._supervisor.search_changed()
 
-    def _on_reply(self, hold: PermitHold, *, waited: bool) -> None:
+    def _on_reply(self, hold: PermitHold, request: Request, *, waited: bool) -> None:
         self.error, self.replied_at = None, clock.monotonic()
         if hold.acquired:
-            self._claims.acquired(hold.number, hold)
-            self._requests.finish_oldest(hold)
+            self.deliver(hold, request)
             if not waited:
                 self._misses = 0
         elif hold.number in self._claims:
             self._missed.add(hold.number)
             self._misses += 1
+
+    def _on_error(self, hold: PermitHold, error: Exception, *, waited: bool) -> None:
+        """The engine knows which failures are permanent: a wait without a limit outlasts all others."""
+        if waited or hold.failure not in SERVER_FAILURES:
+            self._claims.give_back(hold.number, UNKNOWN)
+            self._requests.fail_all(error)
+            return
+        self.error, self._misses = error, 0
+        self._supervisor.attempt_failed(error)
+        if self._requests.blocking and not self._waits:
+            self.wait_for(hold.number)
+        else:
+            self._claims.give_back(hold.number, UNKNOWN)

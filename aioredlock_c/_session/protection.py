@@ -121,11 +121,6 @@ def is_protected(client: object) -> bool:
     return protection_of(client) is not None
 
 
-def is_grant_postponed(error: Exception) -> bool:
-    """Tell whether an acquire failed for the grace period or missing replicas. Only the text shows that."""
-    return "the grace period of protect_locks()" in str(error) or "too few replicas have" in str(error)
-
-
 def reject_user_token(client: object, name: str) -> None:
     """Raise TypeError if the client is protected: redis-py's code would acquire the lock without protection."""
     if is_protected(client):

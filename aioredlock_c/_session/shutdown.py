@@ -36,6 +36,7 @@ class Shutdown:
     Attributes:
         is_late: The session was created during loop shutdown, for example by a generator's `finally` clause.
         loop_ends: The session is closing because its loop shuts down.
+        retired: `run` has ended all holds, and has not closed the session yet.
     """
 
     def __init__(self, session: Session) -> None:
@@ -46,12 +47,12 @@ class Shutdown:
         self._hook = on_loop_shutdown(self._on_loop_shutdown)
         self.is_late = self._hook.too_late
         self.loop_ends = False
-        self._retired = False
+        self.retired = False
 
     @property
     def is_draining(self) -> bool:
         """Whether `run` has ended all holds and waits for cleanup tasks. It closes the session afterwards."""
-        return self._retired and bool(self._cleanups)
+        return self.retired and bool(self._cleanups)
 
     def start_task(
         self, coroutine: Coroutine[object, None, T], on_done: Callable[[asyncio.Task[T]], None]
@@ -98,11 +99,11 @@ class Shutdown:
         session, started_at = self._session, clock.monotonic()
         try:
             await _wait_until(session._is_idle, started_at + grace)
-            self._retired = True
+            self.retired = True
             session._retire()
             await _wait_until(lambda: session._is_idle() and not self._cleanups, started_at + DRAIN_TIMEOUT)
         finally:
-            self._retired = False
+            self.retired = False
             session._close()
             for task in self._cleanups:
                 self.adopt(task)

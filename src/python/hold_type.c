@@ -232,7 +232,8 @@ static PyObject *hold_fail_acquire(PyObject *self, PyObject *error)
     arl_ns now = clock_now();
     struct session *s;
 
-    if (!hold_is_waiting(hold))
+    /* A grant that its task has not seen yet is passed on. */
+    if (!hold_is_waiting(hold) && (hold->handle == NULL || arl_state(hold->handle) != ARL_GRANTED))
         Py_RETURN_NONE;
     s = (struct session *)Py_NewRef((PyObject *)hold->session);
     events_end_operation(s, hold, ARL_SERVER_ERROR, error, now);
@@ -352,7 +353,7 @@ static PyMethodDef hold_methods[] = {
 #define FIELD(name) offsetof(struct hold, name)
 
 static PyMemberDef hold_members[] = {
-    {"redis", T_OBJECT, FIELD(redis), READONLY, NULL},
+    {"redis", T_OBJECT, FIELD(redis), 0, NULL},
     {"name", T_OBJECT, FIELD(name), READONLY, NULL},
     {"server_key", T_OBJECT, FIELD(server_key), READONLY, NULL},
     {"options", T_OBJECT, FIELD(options), READONLY, NULL},

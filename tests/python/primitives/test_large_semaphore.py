@@ -12,7 +12,7 @@ from support.servers import running_server
 from support.waiting import aeventually
 
 from aioredlock_c import LockLostError, Relay, Semaphore, aclose, protect_locks, stats, testing
-from aioredlock_c._primitives import any_permit, deadline, permit_broker
+from aioredlock_c._primitives import deadline, permit_broker
 from aioredlock_c._primitives.board import Board, Demand
 from aioredlock_c._primitives.permit_search import Search
 from aioredlock_c._session.session import Session
@@ -185,7 +185,7 @@ def test_the_claim_on_an_offered_permit_is_renewed(run, any_server, key, reports
             api = semaphore(other, key)
             waiter = asyncio.create_task(api.acquire())
             await until_listening(any_server, key)
-            broker = permit_broker.broker_of(Board.of(api._arl_permits(key)))
+            broker = permit_broker.broker_of(api._arl_permits(key))
             monkeypatch.setattr(permit_broker, "UPDATES_PER_CLAIM", 50)
             broker._renew_at = 0  # a renewal is due while there is nothing to renew
             await aeventually(lambda: broker._renew_at)
@@ -201,7 +201,7 @@ def test_the_claim_on_an_offered_permit_is_renewed(run, any_server, key, reports
 def test_the_permits_of_a_crashed_process_return(run, any_server, key):
     async def main(client):
         api, numbers = semaphore(client, key), range(1, LIMIT + 1)
-        await Board.of(api._arl_permits(key)).update("crashed", dict.fromkeys(numbers, 0.1), Demand(5, 0, 2))
+        await Board(api._arl_permits(key)).update("crashed", dict.fromkeys(numbers, 0.1), Demand(5, 0, 2))
         for number in numbers:
             await client.set(f"{key}:permit-{number}", "crashed", px=100)
         await release(await fill(api))
@@ -307,7 +307,6 @@ def test_permits_are_found_while_only_the_script_fails(run, any_server, key, mon
     async def fail(*_):
         raise redis.ConnectionError("max number of clients reached")
 
-    monkeypatch.setattr(permit_broker, "MAX_PROBES", 0)
     monkeypatch.setattr(Board, "update", fail)
 
     async def main(client):
@@ -318,8 +317,7 @@ def test_permits_are_found_while_only_the_script_fails(run, any_server, key, mon
 
 @pytest.mark.parametrize(("replicas", "cause"), [(0, "grace period"), (1, "too few replicas")])
 def test_waiters_keep_the_board_while_grants_are_postponed(run, any_server, monkeypatch, replicas, cause):
-    monkeypatch.setattr(any_permit, "AnyOf", None)
-    monkeypatch.setattr(permit_broker, "MAX_PROBES", HUGE)
+    monkeypatch.setattr(permit_broker, "Sweep", None)
 
     async def main(client):
         protect_locks(client, replicas=replicas, grace=600)
@@ -328,7 +326,7 @@ def test_waiters_keep_the_board_while_grants_are_postponed(run, any_server, monk
         with pytest.raises(redis.ResponseError, match=cause):
             await api.acquire(0)
         if waiters:
-            search = permit_broker.broker_of(Board.of(api._arl_permits("api")))._search
+            search = permit_broker.broker_of(api._arl_permits("api"))._search
             await aeventually(lambda: not search.attempts and search.shortfall() == 1)
             end_grace_period(server)
             await release(await asyncio.gather(*waiters))
@@ -340,7 +338,7 @@ def test_waiters_keep_the_board_while_grants_are_postponed(run, any_server, monk
 def test_claims_are_renewed_within_a_short_grace():
     client = redis.asyncio.Redis(port=1)
     protect_locks(client, replicas=0, grace=1)
-    assert Board.of(semaphore(client, "api")._arl_permits("api")).claim_time == 1
+    assert Board(semaphore(client, "api")._arl_permits("api")).claim_time == 1
 
 
 def test_an_unanswered_attempt_does_not_mean_full(run, any_server, key, monkeypatch):
