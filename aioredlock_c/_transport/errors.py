@@ -5,17 +5,16 @@ from __future__ import annotations
 import re
 import socket
 from collections.abc import Iterator
-from typing import Literal, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
-# How the engine has ended an operation: `enum arl_cause` of src/core/arl.h, and "not held" for a release of nothing.
-Cause: TypeAlias = Literal[
-    "done", "gave up", "lost", "not owned", "not held", "server error", "unreachable", "no answer", "moved",
-    "no memory", "closed", "deferred", "unreplicated", "cut",
-]  # fmt: skip
-# The lock connection has failed. The engine reconnects, and knows whether that is of any use.
-CONNECTION_FAILURES: frozenset[Cause] = frozenset({"unreachable", "no answer", "cut"})
+if TYPE_CHECKING:
+    from .._core import _Cause
+
+Cause: TypeAlias = "_Cause"  # how the engine has ended an operation
 # Failures of one attempt about which a wait in the engine can decide: it outlasts them, or raises them again.
-SERVER_FAILURES: frozenset[Cause] = CONNECTION_FAILURES | {"server error", "unreplicated"}
+SERVER_FAILURES: frozenset[Cause] = frozenset(
+    {"unreachable", "no answer", "cut", "server error", "unreplicated"}
+)
 
 # Resolver errors that mean "no such name", as opposed to "try again".
 _NO_NAME = frozenset(

@@ -228,3 +228,10 @@ MODULES = [
 def test_the_package_imports_from_below_alone(module: str) -> None:
     """Not even types come from above."""
     assert not {name for name in imports(PACKAGE / module) if floor_of(name) <= floor_of(module)}
+
+
+def test_the_stub_has_every_cause_that_the_extension_reports() -> None:
+    root = Path(__file__).parents[2]
+    reported = re.findall(r'\[ARL_\w+\] = "([a-z ]+)"', (root / "src/python/events.c").read_text())
+    declared = (root / "aioredlock_c/_core.pyi").read_text().partition("_Cause: TypeAlias = Literal[")[2]
+    assert sorted(re.findall(r'"([a-z ]+)"', declared.partition("]")[0])) == sorted([*reported, "not held"])

@@ -1,0 +1,144 @@
+"""The callers of a large semaphore share their event loop's search, also while there is no board."""
+
+import asyncio
+
+import pytest
+import redis.asyncio
+from support.proxied import via
+from support.servers import running_server
+from support.waiting import aeventually
+
+from aioredlock_c import Relay, Semaphore, stats
+from aioredlock_c._primitives import board, permit_broker
+
+LIMIT, WAITERS = 12, 60
+
+
+async def fill(api):
+    return await asyncio.gather(*(api.acquire() for _ in range(api.limit)))
+
+
+async def release(permits):
+    await asyncio.gather(*(permit.release() for permit in permits))
+
+
+def waits_in_engine(api):
+    """Return how many permits the loop waits for, and how many callers have been told to wait."""
+    broker = permit_broker.broker_of(api._arl_permits(api.name))
+    return len(broker._search._waits), len(broker._requests) - len(broker._requests.unanswered())
+
+
+async def use(api, order=None, number=None):
+    async with api:
+        if order is not None:
+            order.append(number)
+
+
+@pytest.mark.mutual_exclusion
+def test_without_a_board_a_loop_waits_once_for_each_permit(run, any_server, key):
+    async def main(client):
+        held, order = await fill(Semaphore(client, key, LIMIT, lease=300)), []
+        async with via(any_server) as other:
+            api = Semaphore(Relay(other.execute_command), key, LIMIT, lease=300)
+            waiters = [asyncio.create_task(use(api, order, number)) for number in range(WAITERS)]
+            await aeventually(lambda: waits_in_engine(api) == (LIMIT, WAITERS))
+            assert await api.acquire(False) is None
+            counts = stats(api.redis)
+            assert counts["tries"] - counts["polled"] <= 3 * LIMIT
+            await held.pop(5).release()
+            await asyncio.gather(*waiters)
+            assert order == list(range(WAITERS))
+            assert stats(api.redis)["acquired"] == WAITERS
+        await release(held)
+
+    run(main, any_server)
+
+
+def test_without_a_board_a_caller_finds_a_permit_that_was_released_during_an_earlier_search(
+    run, any_server, key
+):
+    async def main(client):
+        held = {permit.name: permit for permit in await fill(Semaphore(client, key, LIMIT, lease=300))}
+        tried, resume = [], asyncio.Event()
+
+        async def execute(*command):
+            if command[0] == "SET":
+                tried.append(command[1].decode())
+                if len(tried) > 1:
+                    await resume.wait()
+            return await client.execute_command(*command)
+
+        api = Semaphore(Relay(execute), key, LIMIT, lease=300)
+        early = asyncio.create_task(api.acquire(False))
+        await aeventually(lambda: len(tried) > 1)
+        await held.pop(tried[0]).release()
+        late = asyncio.create_task(api.acquire(False))
+        await aeventually(lambda: len(tried) > 2)
+        resume.set()
+        (found,) = filter(None, await asyncio.gather(early, late))
+        await release([found, *held.values()])
+
+    run(main, any_server)
+
+
+@pytest.mark.wall_clock
+def test_waiters_return_to_the_board_when_its_script_works_again(run, any_server, monkeypatch):
+    monkeypatch.setattr(board, "SUSPENSION", 0.2)
+
+    async def main(client):
+        held = await fill(Semaphore(client, "api", LIMIT, lease=300))
+        await client.execute_command(
+            "ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all", "-@sortedset"
+        )
+        async with via(server, username="app", password="secret") as other:
+            api = Semaphore(other, "api", LIMIT, lease=300)
+            waiters = [asyncio.create_task(use(api)) for _ in range(WAITERS)]
+            await aeventually(lambda: waits_in_engine(api) == (LIMIT, WAITERS))
+            await client.execute_command("ACL", "SETUSER", "app", "+@all")
+            await aeventually(lambda: waits_in_engine(api) == (0, WAITERS))
+            await held.pop().release()
+            await asyncio.gather(*waiters)
+        await release(held)
+
+    with running_server(any_server.kind) as server:
+        run(main, server)
+
+
+@pytest.mark.parametrize("relayed", [False, True])
+def test_callers_of_one_pool_share_a_broker_and_keep_their_own_lease(run, any_server, key, relayed):
+    async def check_lease(api, seconds, timed):
+        async with api as permit:
+            assert permit.redis is api.redis
+            ttl = await api.redis.execute_command("PTTL", permit.name) / 1000
+            # A renewed permit that is handed off keeps a shorter lease until its next renewal.
+            assert (seconds - 50 if timed else 0) < ttl <= seconds
+
+    async def main(client):
+        held = await fill(Semaphore(client, key, LIMIT, lease=300))
+        async with via(any_server) as other:
+            relay, waiters = Relay(other.execute_command), []
+            for number in range(WAITERS):
+                own = relay if relayed else redis.asyncio.Redis(connection_pool=other.connection_pool)
+                seconds = 100 * (1 + number % 7)
+                options = {"timeout" if number % 2 else "lease": seconds, "blocking_timeout": 60 + number}
+                api = Semaphore(own, key, LIMIT, **options)
+                waiters.append(asyncio.create_task(check_lease(api, seconds, number % 2)))
+            await aeventually(lambda: waits_in_engine(api)[1] == WAITERS)
+            await release(held)
+            await asyncio.gather(*waiters)
+            assert stats(api.redis)["acquired"] == WAITERS
+
+    run(main, any_server)
+
+
+@pytest.mark.parametrize("limit", [3, LIMIT])
+def test_a_missing_permission_for_the_permits_is_raised(run, any_server, limit):
+    async def main(client):
+        await client.execute_command("ACL", "SETUSER", "app", "on", ">secret", "~*arl*", "&*", "+@all")
+        async with via(server, username="app", password="secret") as other:
+            waiters = (Semaphore(other, "api", limit).acquire() for _ in range(5))
+            errors = await asyncio.gather(*waiters, return_exceptions=True)
+            assert {type(error) for error in errors} == {redis.exceptions.NoPermissionError}
+
+    with running_server(any_server.kind) as server:
+        run(main, server)
