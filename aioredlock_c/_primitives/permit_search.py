@@ -62,6 +62,7 @@ class Search:
         self.replied_at = -math.inf
         self._waits: dict[int, _Acquire] = {}
         self._missed: set[int] = set()  # offered but in use, while no request was blocking
+        self._retried: set[int] = set()  # those of them that have had a second attempt
         self._misses = 0
         self.board_is_full = False
 
@@ -107,8 +108,18 @@ class Search:
         elif number not in self.attempts:
             self._start(number, ONE_ATTEMPT)
 
+    def retry_misses(self) -> bool:
+        """Try the offers once more that were in use: a guess holds one only briefly. Return False if there are none."""
+        numbers = self._missed - self._retried
+        self._missed -= numbers
+        self._retried |= numbers
+        for number in numbers:
+            self._start(number, ONE_ATTEMPT)
+        return bool(numbers)
+
     def forget_misses(self) -> None:
         """Let the board offer those permits again that were in use and that we do not wait for."""
+        self._retried.clear()
         while self._missed:
             self._claims.give_back(self._missed.pop(), UNKNOWN)
 

@@ -142,3 +142,28 @@ def test_a_missing_permission_for_the_permits_is_raised(run, any_server, limit):
 
     with running_server(any_server.kind) as server:
         run(main, server)
+
+
+@pytest.mark.wall_clock  # claims must not expire
+def test_an_offer_that_a_guess_has_briefly_taken_is_tried_again(run, any_server, key, monkeypatch):
+    async def main(client):
+        held = await fill(Semaphore(client, key, LIMIT, lease=300))
+        with any_server.admin() as admin:
+            await aeventually(lambda: admin.zcount(f"{key}:arl-board-{LIMIT}", 1, "+inf") == LIMIT)
+        guessed, update = held.pop(), board.Board.update
+        await guessed.release()
+        await client.set(guessed.name, "another process", px=60_000)
+
+        async def end_guess_when_full(self, process_id, claims, demand):
+            reply = await update(self, process_id, claims, demand)
+            if demand.extra and not reply.offers:
+                await client.delete(guessed.name)
+            return reply
+
+        monkeypatch.setattr(board.Board, "update", end_guess_when_full)
+        async with via(any_server) as other:
+            permit = await Semaphore(other, key, LIMIT).acquire(False)
+            assert permit is not None and permit.name == guessed.name
+            await release([permit, *held])
+
+    run(main, any_server)
