@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 
 from .permit_claims import Claims
@@ -19,20 +20,31 @@ class Sweep:
         self._permits, self._requests, self._claims, self._search = permits, requests, claims, search
         self._numbers: Iterator[int] | None = None  # what is left of the current pass
         self._asking: set[Request] = set()  # those that are older than the current pass, and so can trust it
+        self._advancing = False
 
     def advance(self) -> None:
         """Start the attempts that the requests need, and answer them at the end of a pass."""
+        if self._advancing:  # an attempt on a key that this loop holds has ended at once
+            return
+        self._advancing = True
+        try:
+            while (numbers := self._current_pass()) and self._try_next(numbers):
+                pass
+        finally:
+            self._advancing = False
+
+    def _try_next(self, numbers: Iterator[int]) -> bool:
+        """Return False if there is nothing to do until an attempt has ended."""
         search = self._search
-        while numbers := self._current_pass():
-            for _ in range(min(search.shortfall() + search.surplus(), MAX_ATTEMPTS - len(search.attempts))):
-                if (number := next(numbers, None)) is None:
-                    break
-                search.try_offer(number)
-            else:
-                return
+        wanted = min(search.shortfall() + search.surplus(), MAX_ATTEMPTS - len(search.attempts))
+        batch = list(itertools.islice(numbers, max(wanted, 0)))
+        for number in batch:
+            search.try_offer(number)
+        if not batch:
             if search.attempts:
-                return
+                return False
             self._end_pass()
+        return True
 
     def _current_pass(self) -> Iterator[int] | None:
         requests = self._requests

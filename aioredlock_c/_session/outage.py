@@ -19,6 +19,7 @@ from .._transport.errors import (
     Cause,
     forbids_scripts,
     is_permanent,
+    reword,
     with_cause,
     with_message,
 )
@@ -138,8 +139,7 @@ class Outage:
         if cause in ("server error", "moved") and refusal is not None:
             error = self._route.server_error(refusal)
             advice = _CLUSTER_ADVICE if cause == "moved" else ""
-            error.args = (f"{subject}: {error}{advice}", *error.args[1:])
-            return error
+            return reword(error, f"{subject}: {error}{advice}")
         if cause == "unreachable" and self.error is not None:  # each waiter gets its own copy
             advice = _SCRIPT_ADVICE if forbids_scripts(self.error) else ""
             error = with_message(self.error, f"{subject}: {self.error}{advice}", errors.ConnectionError)

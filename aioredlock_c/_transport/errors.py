@@ -52,12 +52,20 @@ def chain(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def with_message(error: Exception, text: str, default: type[Exception] = ConnectionError) -> Exception:
-    """Return a new exception of the same class and `cause_of`, with another message."""
+    """Return a new exception with another message. Its class, `cause_of` and `is_transient` stay the same."""
     try:
         copy = type(error)(text)
     except Exception:  # its class requires other arguments
         copy = default(text)
-    return copy if (cause := cause_of(error)) is None else with_cause(copy, cause)
+    vars(copy).update(_arl_cause=cause_of(error), _arl_transient=is_transient(error))
+    return copy
+
+
+def reword(error: Exception, text: str) -> Exception:
+    """Like `with_message`, in place, for an exception that we have created."""
+    vars(error)["_arl_transient"] = is_transient(error)
+    error.args = (text, *error.args[1:])
+    return error
 
 
 def with_cause(error: Exception, cause: Cause) -> Exception:
@@ -112,6 +120,8 @@ def is_transient(error: Exception) -> bool:
     """Tell whether a command is worth repeating, on a server that has worked."""
     if (cause := cause_of(error)) is not None and cause != "server error":
         return cause in SERVER_FAILURES
+    if (known := getattr(error, "_arl_transient", None)) is not None:
+        return bool(known)  # the message now has a lock's name, which may look like an error code
     routing = {"ClusterError", "RedisClusterException", "ValkeyClusterException"} & names_of(error)
     return not is_permanent(error, has_worked=bool(routing) or is_outage(error))
 

@@ -291,9 +291,9 @@ def test_a_huge_limit_through_an_outage(run, any_server, key, relayed):
 def test_without_the_permissions_for_a_board(run, any_server, caplog):
     async def main(client):
         await release(await fill(semaphore(client, "api", HUGE), 30))
-        api = semaphore(client, "api")
+        api = semaphore(client, "BUSY")  # a name that is also the code of a transient error
         held = await fill(api)
-        assert await api.acquire(0) is None and await semaphore(client, "api").locked()
+        assert await api.acquire(0) is None and await semaphore(client, "BUSY").locked()
         await release(held)
 
     with running_server(any_server.kind) as server:

@@ -4,11 +4,12 @@ import asyncio
 
 import pytest
 import redis.asyncio
+from support.forms import done
 from support.proxied import via
 from support.servers import running_server
 from support.waiting import aeventually
 
-from aioredlock_c import Relay, Semaphore, stats
+from aioredlock_c import Relay, Semaphore, stats, testing
 from aioredlock_c._primitives import board, permit_broker
 
 LIMIT, WAITERS = 12, 60
@@ -109,9 +110,9 @@ def test_callers_of_one_pool_share_a_broker_and_keep_their_own_lease(run, any_se
     async def check_lease(api, seconds, timed):
         async with api as permit:
             assert permit.redis is api.redis
-            ttl = await api.redis.execute_command("PTTL", permit.name) / 1000
-            # A renewed permit that is handed off keeps a shorter lease until its next renewal.
-            assert (seconds - 50 if timed else 0) < ttl <= seconds
+            assert 0 < await api.redis.execute_command("PTTL", permit.name) <= seconds * 1000
+            if timed:  # the engine extends a key that was set for a waiter with a shorter timeout
+                await aeventually(lambda: permit.remaining() > seconds * 0.85)
 
     async def main(client):
         held = await fill(Semaphore(client, key, LIMIT, lease=300))
@@ -167,3 +168,30 @@ def test_an_offer_that_a_guess_has_briefly_taken_is_tried_again(run, any_server,
             await release([permit, *held])
 
     run(main, any_server)
+
+
+def test_without_a_board_many_permits_of_another_limit_are_passed_over(form, key):
+    async def main(client):
+        with testing.server():
+            smaller = form.Semaphore(client, key, 400)
+            held = [await done(smaller.acquire()) for _ in range(400)]
+            last = await done(form.Semaphore(client, key, 401).acquire(False))
+            assert last.name == f"{key}:permit-401"
+            for permit in [last, *held]:
+                await done(permit.release())
+
+    form.run(main)
+
+
+def test_a_failure_does_not_hold_up_later_callers(form, key):
+    async def main(client):
+        with testing.server() as server:
+            api = form.Semaphore(client, key, LIMIT)
+            async with form.block(api):  # keeps the broker
+                server.down()
+                with pytest.raises(redis.ConnectionError):
+                    await done(api.acquire(False))
+                server.up()
+                await done((await done(api.acquire(1))).release())
+
+    form.run(main)
