@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import ssl
 import threading
 import time
@@ -68,6 +69,7 @@ class _Link:
         self.unanswered: deque[str] = deque()
         self.gone = False
         self.held = False  # what comes is kept, also when the client has given the connection up
+        self.has_replied = True  # since the client's latest write
 
     def cut(self, fin: bool) -> None:
         self.gone = True
@@ -98,6 +100,10 @@ class Proxy(Looped):
         self.hold_requests = False  # what comes is kept, in order, until this is False
         self.hold_replies = False
         self.swallow = False  # all that comes vanishes; connections stay open
+        self.latency = 0.0  # seconds by which each write of a client is late, however many commands it has
+        self.round_trips = 0  # writes of a client that follow a reply or open a connection
+        self._pause_after = math.inf  # a value of round_trips
+        self._resumed = asyncio.Event()
 
     @property
     def url(self) -> str:
@@ -131,6 +137,29 @@ class Proxy(Looped):
         """Keeps what comes over the connections that are open now; or delivers it, however late."""
         for link in list(self._links):
             link.held = yes
+
+    def pause(self, after: int = 0) -> None:
+        """Forward `after` more round trips, and then keep the commands of all connections until `resume()`."""
+
+        async def now() -> None:
+            self._pause_after = self.round_trips + after
+            self._resumed.clear()
+
+        self.call(now)
+
+    def resume(self) -> None:
+        """Forward the commands that `pause()` has kept."""
+
+        async def now() -> None:
+            self._pause_after = math.inf
+            self._resumed.set()
+
+        self.call(now)
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether a round trip waits for `resume()`."""
+        return self.round_trips > self._pause_after
 
     def refuse(self) -> None:
         """Nothing listens here any more; what is open stays open."""
@@ -199,6 +228,12 @@ class Proxy(Looped):
 
     async def _requests(self, link: _Link, rest: bytearray) -> bool:
         """Passes on whole commands; False when it has cut the connection."""
+        self.round_trips += link.has_replied
+        link.has_replied = False
+        if self.is_paused:
+            await self._resumed.wait()
+        if self.latency:
+            await asyncio.sleep(self.latency)
         while True:
             while self.hold_requests or link.held:
                 await asyncio.sleep(0.001)
@@ -234,6 +269,7 @@ class Proxy(Looped):
                 continue
             cut = self._due(verb, lambda cut: cut.keep != -1)
             if cut is None:
+                link.has_replied = True
                 link.client.write(reply)
                 continue
             link.client.write(reply if cut.keep is None else reply[: cut.keep])
