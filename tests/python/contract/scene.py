@@ -13,11 +13,12 @@ import redis
 import redis.asyncio
 from support.client_kinds import close
 from support.exclusion import assert_exclusive
+from support.proxied import proxy_before
 from support.servers import HOST
 
 from aioredlock_c import LockLostError, LockNotAcquiredError, aclose, stats
 from contract.holder import TIMEOUT, Holder, finished, in_thread, start_block
-from contract.subjects import KINDS, SELECTED
+from contract.subjects import SELECTED
 
 SHORT_LEASE = 2  # seconds; only for tests that are marked `wall_clock`
 
@@ -31,6 +32,10 @@ async def until(predicate, describe=lambda: "the condition did not become true")
         delay = min(delay * 1.5, 0.1)
 
 
+async def all_finished(blocks):
+    await finished(asyncio.gather(*blocks), "some calls did not return")
+
+
 class Scene:
     """An async context manager, which fails if anything is left on the server at its end.
 
@@ -39,22 +44,24 @@ class Scene:
     Args:
         servers: All that store keys. Clients connect to the first one.
         clients: Existing ones to use instead: for the subject, its rivals and the spare permits.
+        spare_permits: False leaves all permits of a semaphore free.
 
     Attributes:
         client: The subject's client.
         other: The asyncio client of its rivals. It has its own connection, as another process would.
     """
 
-    def __init__(self, subject, *servers, clients=None):
+    def __init__(self, subject, *servers, clients=None, spare_permits=True):
         self.subject, self.servers, self.name = subject, servers, f"nightly-{uuid.uuid4().hex[:12]}"
         self.port, self.admin = servers[0].port, servers[0].admin()
-        self._given_clients = clients
+        self._given_clients, self._takes_spare_permits = clients, spare_permits
         self._clients, self._holders, self._spare_permits, self._spare_keys = [], [], [], []
+        self._proxies = contextlib.ExitStack()
 
     async def __aenter__(self):
         self.client, self.other, third = self._given_clients or map(self.new_client, (None, False, False))
-        if self.subject.limit > 1:
-            semaphore = KINDS[self.subject.kind].create(third, self.name)
+        if self.subject.limit > 1 and self._takes_spare_permits:
+            semaphore = self.subject.rivals[0].create(third, self.name)
             self._spare_permits = [await semaphore.acquire(TIMEOUT) for _ in range(self.subject.limit - 1)]
             if self.subject.kind == "large_semaphore":
                 # Until a guessed permit is reported, the board offers it, and the next caller queues for it.
@@ -75,11 +82,12 @@ class Scene:
                 if inspect.iscoroutinefunction(client.execute_command):
                     await aclose(client)
                 await close(client)
+            self._proxies.close()
 
-    async def release_spare_permits(self):
-        while self._spare_permits:
+    async def release_spare_permits(self, keep=0):
+        while len(self._spare_permits) > keep:
             await self._spare_permits.pop().release()
-        self._spare_keys = []
+        self._spare_keys = [key for key in self._spare_keys if keep and self.admin.exists(key)]
 
     def new_client(self, threaded=None, port=None, **options):
         threaded = self.subject.threaded if threaded is None else threaded
@@ -87,6 +95,12 @@ class Scene:
             (redis if threaded else redis.asyncio).Redis(host=HOST, port=port or self.port, **options)
         )
         return self._clients[-1]
+
+    def use_proxy(self, **options):
+        """Give the subject a new client, and return its proxy, which keeps running while the loop is blocked."""
+        proxy = self._proxies.enter_context(proxy_before(self.servers[0]))
+        self.client = self.new_client(port=proxy.port, retry=None, **options)
+        return proxy
 
     # ---- actions ----
 
@@ -101,6 +115,10 @@ class Scene:
         subject = subject or self.subject.rivals[0]
         self._holders.append(Holder(subject, subject.create(self.other, self.name, **options)))
         return self._holders[-1]
+
+    def crowd(self, size, **options):
+        """Start callers that leave as soon as they have entered. Return the futures of their blocks."""
+        return [start_block(self.subject, self.lock(**options)) for _ in range(size)]
 
     async def lock_once(self, **options):
         await finished(start_block(self.subject, self.lock(**options)))
@@ -195,9 +213,9 @@ class Scene:
 
 
 @contextlib.asynccontextmanager
-async def all_scenes(server):
+async def all_scenes(server, subjects=SELECTED, **options):
     async with contextlib.AsyncExitStack() as stack:
-        yield [await stack.enter_async_context(Scene(each, server)) for each in SELECTED]
+        yield [await stack.enter_async_context(Scene(each, server, **options)) for each in subjects]
 
 
 async def concurrently(check, scenes):
@@ -242,9 +260,30 @@ def for_each(subjects=SELECTED, run=asyncio.run):
 
 def for_all_at_once(check):
     """Turn `async def test(scene, ...)` into one test of all subjects, which then share the time spent waiting."""
+    return for_all_of(SELECTED)(check)
 
-    async def main(store, **fixtures):
-        async with all_scenes(store) as scenes:
+
+def with_scenes(subjects, **options):
+    """Turn `async def test(scenes, ...)` into one test that gets the scenes of all these subjects."""
+
+    def decorate(check):
+        async def main(store, **fixtures):
+            async with all_scenes(store, subjects, **options) as scenes:
+                await check(scenes, **fixtures)
+
+        return _as_test(check, main, asyncio.run)
+
+    return decorate
+
+
+def for_all_of(subjects, **options):
+    """Like `for_all_at_once`, for these subjects. The options are those of `Scene`."""
+
+    def decorate(check):
+        @functools.wraps(check)
+        async def check_all(scenes, **fixtures):
             await concurrently(functools.partial(check, **fixtures), scenes)
 
-    return _as_test(check, main, asyncio.run)
+        return with_scenes(subjects, **options)(check_all)
+
+    return decorate

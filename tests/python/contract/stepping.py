@@ -9,7 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from support.looped import HOST, reset
 from support.proxy import reply_length
 
-from contract.holder import in_thread
+from aioredlock_c._portal.thread import io_loop
+from contract.holder import finished, in_thread
 
 
 class _HookedSelector(selectors.DefaultSelector):
@@ -97,6 +98,20 @@ class SteppingProxy:
         target.close()
         with contextlib.suppress(OSError):
             await target.wait_closed()
+
+
+def take_down(proxy):
+    proxy.is_down = True
+    proxy.disconnect()
+
+
+async def on_both_loops(function):
+    """Await `function()` on the loop of the asyncio locks and, concurrently, on that of the synchronous ones."""
+    other = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(function(), io_loop()))
+    try:
+        await function()
+    finally:
+        await finished(other)
 
 
 class MainThread:

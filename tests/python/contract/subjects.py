@@ -28,7 +28,8 @@ class Subject:
     threaded: bool = False
 
     def __str__(self):
-        return f"{self.kind}-{'threads' if self.threaded else 'tasks'}"
+        limit = "" if self.limit == KINDS[self.kind].limit else f"_of_{self.limit}"
+        return f"{self.kind}{limit}-{'threads' if self.threaded else 'tasks'}"
 
     @property
     def factory(self):
@@ -44,6 +45,8 @@ class Subject:
         if self.export == "MultiLock":
             first, *others = self.suffixes
             return [replace(KINDS["lock"], suffixes=(suffix,)) for suffix in (*others, first)]
+        if self.export == "Semaphore":
+            return [replace(self, threaded=False)]
         kinds = {"read": ["write"], "write": ["read", "write"], "rlock": ["lock"], "decorator": ["lock"]}
         return [KINDS[kind] for kind in kinds.get(self.kind, [self.kind])]
 
@@ -106,3 +109,7 @@ SELECTED = [BY_ID[each] for each in _wanted.split(",")] if _wanted else ALL
 TASKS = [subject for subject in SELECTED if not subject.threaded]
 THREADS = [subject for subject in SELECTED if subject.threaded]
 CLASSES = [subject for subject in SELECTED if not subject.is_decorator]
+
+# For the tests of faults and of cost, where a semaphore's behaviour depends on its limit.
+_LIMITS = {"small_semaphore": (3,), "large_semaphore": (16, 50)}
+AT_EACH_LIMIT = [replace(each, limit=limit) for each in SELECTED for limit in _LIMITS.get(each.kind, (1,))]

@@ -10,7 +10,7 @@ from support.exclusion import assert_exclusive
 from aioredlock_c import LockLostError, watch_locks
 from contract.holder import finished
 from contract.scene import SHORT_LEASE, for_all_at_once, for_each, until
-from contract.stepping import SteppingProxy
+from contract.stepping import SteppingProxy, take_down
 
 
 def essential_keys(scene):
@@ -78,11 +78,6 @@ async def test_release_reports_a_loss_and_spares_the_successor(scene):
     scene.admin.set(key, "successor")
     await scene.leave_after_loss(holder)
     assert scene.admin.getdel(key) == "successor"
-
-
-def take_down(proxy):
-    proxy.is_down = True
-    proxy.disconnect()
 
 
 @for_all_at_once
