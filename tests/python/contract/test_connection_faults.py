@@ -99,7 +99,7 @@ def changed(server, command, undo):
         server.admin().execute_command(*undo.split())
 
 
-@with_scenes(AT_EACH_LIMIT)
+@with_scenes(AT_EACH_LIMIT, spare_permits=False)
 @pytest.mark.slow
 async def test_connection_attempts_back_off_at_maxclients(scenes):
     def count_attempts(scene, proxy):
@@ -110,7 +110,7 @@ async def test_connection_attempts_back_off_at_maxclients(scenes):
     await count_while_refused(scenes, full, count_attempts, MAX_CONNECTION_RATE)
 
 
-@with_scenes(AT_EACH_LIMIT)
+@with_scenes(AT_EACH_LIMIT, spare_permits=False)
 @pytest.mark.slow
 async def test_logins_back_off_after_a_password_change(scenes):
     def count_logins(scene, proxy):
@@ -120,7 +120,7 @@ async def test_logins_back_off_after_a_password_change(scenes):
     await count_while_refused(scenes, rotated, count_logins, MAX_LOGIN_RATE)
 
 
-@with_scenes(AT_EACH_LIMIT)
+@with_scenes(AT_EACH_LIMIT, spare_permits=False)
 async def test_wrong_or_missing_password_is_raised_whatever_the_wait_limit(scenes):
     async def check(scene):
         blocks = []
@@ -151,6 +151,7 @@ async def test_release_outlasts_a_short_outage(scene, seconds):
 
 
 @for_all_of([subject for subject in AT_EACH_LIMIT if not subject.threaded])  # aclose() is for asyncio only
+@pytest.mark.slow
 async def test_aclose_at_each_message_ends_the_wait(scene):
     """The rival stays, so a waiter that misses `aclose()` never returns."""
 
