@@ -6,9 +6,9 @@ import asyncio
 import contextlib
 from dataclasses import dataclass
 
-from .._compat.event_loop import timeout
 from .._core import Operation
 from .._options import ONE_ATTEMPT, WaitLimit
+from .._session.silence import reply_timeout
 from .._transport.errors import SERVER_FAILURES
 from .deadline import Deadline
 from .hold import KeyHold
@@ -16,6 +16,7 @@ from .permits import Cursor, Permits
 from .protocols import Owner
 
 MAX_ORDERED = 4  # so few permits are searched in order; collisions cannot cost many round trips
+MIN_SEARCH_TIME = 0.25  # seconds, as for a lock's first attempt
 
 
 @dataclass
@@ -25,6 +26,7 @@ class AnyOf:
     permits: Permits
     cursor: Cursor
     deadline: Deadline
+    _trying: KeyHold | None = None
 
     async def acquire(self, owner: Owner) -> KeyHold | None:
         """Like `Primitive.acquire`."""
@@ -33,12 +35,20 @@ class AnyOf:
             owner = None  # to hold one permit and wait for any other is no deadlock
         if wait.limit is WaitLimit.ONE_ATTEMPT:
             return await self._search(owner)
-        # If the search takes too long, the engine's wait finds out why.
-        with contextlib.suppress(asyncio.TimeoutError):
-            async with timeout(wait.timeout if wait.limit is WaitLimit.TIMEOUT else None):
-                if hold := await self._search(owner):
-                    return hold
-        return await self._wait_for_first(owner)
+        hold = None
+        if wait.limit is WaitLimit.TIMEOUT:
+            with contextlib.suppress(
+                asyncio.TimeoutError
+            ):  # the engine's wait finds out why there is no reply
+                async with reply_timeout(max(wait.timeout, MIN_SEARCH_TIME), self._silent_for):
+                    hold = await self._search(owner)
+        else:
+            hold = await self._search(owner)
+        return hold or await self._wait_for_first(owner)
+
+    def _silent_for(self) -> float:
+        session = None if self._trying is None else self._trying.session
+        return 0.0 if session is None else session._silent_for()
 
     def _new_hold(self, index: int, owner: Owner) -> KeyHold:
         mutex = self.permits.mutex(index + 1)
@@ -51,7 +61,7 @@ class AnyOf:
         step, cursor.index = 1 if ordered else None, index + 1
         following = cursor.index
         for _ in range(permits.count_to_search()):
-            hold = self._new_hold(index, owner)
+            hold = self._trying = self._new_hold(index, owner)
             try:
                 await hold.acquire(ONE_ATTEMPT)
             except Exception:

@@ -212,9 +212,9 @@ static void timed_waiter_behind_a_burst_gets_one_attempt(void **state)
         world_run(&world, 80);
         world_answer(&world, i < 2);
     }
-    world_run(&world, 200);
+    world_run(&world, 300);
     world_expect(&world,
-                 "80 B granted; 160 B granted; 240 B gave up; 342 B no answer; 342 RELEASE t4 3600000 whole");
+                 "80 B granted; 160 B granted; 240 B gave up; 492 B no answer; 492 RELEASE t4 3600000 whole");
     world_close(&world);
 }
 
