@@ -13,6 +13,7 @@ from .._primitives.hold import KeyHold, ReleaseOutcome
 from .._primitives.hold_group import HoldGroup
 from .._primitives.on_lost import BlockCanceller
 from .._primitives.protocols import LossCallback
+from .._transport.errors import cause_of
 from .._transport.queries import fencing_token
 from ..exceptions import LockError, LockLostError, LockNotAcquiredError, lock_error
 from .runner import Runner
@@ -159,6 +160,7 @@ def handle_exit_error(
 def _marked(error: Exception, key: str) -> Exception:
     """Tell code that retries that the block has run. An exception of the application's own stays unchanged."""
     text = str(error)
-    if (isinstance(error, LockError) or text.startswith(f"lock {key!r}")) and _AFTER_THE_BLOCK not in text:
+    is_ours = isinstance(error, LockError) or cause_of(error) is not None or text.startswith(f"lock {key!r}")
+    if is_ours and _AFTER_THE_BLOCK not in text:
         error.args = (text + _AFTER_THE_BLOCK, *error.args[1:])
     return error

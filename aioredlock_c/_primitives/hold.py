@@ -167,7 +167,7 @@ class KeyHold(_core.Hold[Client, Session]):
         check_self_wait(self, held, unlimited=unlimited, same_lock=same_lock, suspended=held.is_suspended())
 
     def _on_acquire_failed(self, session: Session, cause: Cause, error: Failure) -> NoReturn:
-        self.failure = cause
+        self.failure = session.refined(cause)
         raise session.error_of(self.key, cause, error)
 
     def _on_release_failed(self, session: Session | None, cause: Cause, error: Failure) -> None:

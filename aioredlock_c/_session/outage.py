@@ -48,6 +48,7 @@ class Outage:
         self._session = session
         self._route = route
         self.error: Exception | None = None
+        self._is_permanent = False  # the latest failure to connect
         self._failures = 0
         self._started_at = 0.0
         self._error_reply_at = 0.0
@@ -58,8 +59,8 @@ class Outage:
         """Record a failed connection attempt, and return the backoff in seconds."""
         session, route = self._session, self._route
         self._record(error, "could not connect to the lock server", started_at)
-        permanent = is_permanent(error, route.client_of(session.pool()) in _proven_clients)
-        session._unreachable(permanent=permanent, elapsed=clock.monotonic() - started_at)
+        self._is_permanent = is_permanent(error, route.client_of(session.pool()) in _proven_clients)
+        session._unreachable(permanent=self._is_permanent, elapsed=clock.monotonic() - started_at)
         route.has_failed(session)
         # Leave time for several attempts before a lease expires.
         return backoff(BASE_BACKOFF, self._failures, min(route.max_backoff, session._connect_budget() / 4))
@@ -130,7 +131,11 @@ class Outage:
         """
         if isinstance(refusal, Exception):
             return refusal
-        return with_cause(self._new_error(subject, cause, refusal), cause)
+        return with_cause(self._new_error(subject, cause, refusal), self.refined(cause))
+
+    def refined(self, cause: Cause) -> Cause:
+        """Distinguish a server that no waiting will make reachable, as after a wrong password."""
+        return "misconfigured" if cause == "unreachable" and self._is_permanent else cause
 
     def _new_error(self, subject: str, cause: Cause, refusal: str | None) -> Exception:
         errors = self._route.errors

@@ -234,4 +234,6 @@ def test_the_stub_has_every_cause_that_the_extension_reports() -> None:
     root = Path(__file__).parents[2]
     reported = re.findall(r'\[ARL_\w+\] = "([a-z ]+)"', (root / "src/python/events.c").read_text())
     declared = (root / "aioredlock_c/_core.pyi").read_text().partition("_Cause: TypeAlias = Literal[")[2]
-    assert sorted(re.findall(r'"([a-z ]+)"', declared.partition("]")[0])) == sorted([*reported, "not held"])
+    assert sorted(re.findall(r'"([a-z ]+)"', declared.partition("]")[0])) == sorted(
+        [*reported, "not held", "misconfigured"]
+    )

@@ -150,6 +150,18 @@ async def test_release_outlasts_a_short_outage(scene, seconds):
         await scene.assert_free()
 
 
+@for_all_of(AT_EACH_LIMIT)
+async def test_failed_release_says_that_the_block_has_run(scene):
+    async with SteppingProxy(scene.port) as proxy:
+        scene.client = scene.new_client(port=proxy.port, retry=None)
+        holder = await scene.holder(blocking_timeout=0).entered()
+        take_down(proxy)
+        with pytest.raises(ConnectionError, match="the body has ended"):
+            await holder.leave()
+        proxy.is_down = False
+        await until(lambda: not scene.keys())
+
+
 @for_all_of([subject for subject in AT_EACH_LIMIT if not subject.threaded])  # aclose() is for asyncio only
 @pytest.mark.slow
 async def test_aclose_at_each_message_ends_the_wait(scene):

@@ -195,3 +195,16 @@ def test_a_failure_does_not_hold_up_later_callers(form, key):
                 await done((await done(api.acquire(1))).release())
 
     form.run(main)
+
+
+@pytest.mark.parametrize("limit", [3, LIMIT])
+def test_a_wrong_password_costs_one_login(run, any_server, limit):
+    async def main(client):
+        async with via(server, username="app", password="mistyped") as other:
+            waiters = (Semaphore(other, "api", limit).acquire() for _ in range(5))
+            errors = await asyncio.gather(*waiters, return_exceptions=True)
+            assert {type(error) for error in errors} == {redis.AuthenticationError}
+            assert sum(int(entry["count"]) for entry in await client.acl_log()) == 1
+
+    with running_server(any_server.kind) as server:
+        run(main, server)
