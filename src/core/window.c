@@ -5,6 +5,8 @@
 #define BYTES_PER_WEIGHT 100
 #define MIN_WINDOW 128 /* about the initial congestion window of TCP */
 #define MAX_GROWTH 1000000
+/* The round trip of a large command is mostly its own transfer, so it is timely even if the link is full. */
+#define MAX_GROWTH_PER_REPLY (MIN_WINDOW / 2)
 /* As generous as the leases allow, because a busy event loop delays replies just as a slow link does. */
 #define QUEUEING_SHARE 20 /* one part in so many of the shortest lease */
 #define MAX_QUEUEING_DELAY (500 * ARL_MS)
@@ -43,8 +45,9 @@ void arl_window_replied(struct arl_window *window, uint8_t weight, arl_ns sent_a
         window->round_trip = round_trip;
     if (round_trip <= window->round_trip + arl_ns_min(ttl / QUEUEING_SHARE, MAX_QUEUEING_DELAY)) {
         window->timely_at = now;
+        uint32_t step = 3u * weight; /* the window quadruples with each round trip */
         if (backlog && window->growth < MAX_GROWTH)
-            window->growth += 3u * weight; /* it quadruples with each round trip */
+            window->growth += step < MAX_GROWTH_PER_REPLY ? step : MAX_GROWTH_PER_REPLY;
     } else {
         window->growth -= weight < window->growth ? weight : window->growth;
         window->draining |= backlog && now - window->timely_at > REMEASURE_AFTER;
