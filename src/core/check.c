@@ -58,6 +58,16 @@ static void check_queue(const struct arl_engine *engine, const struct arl_waitq 
     count->held += queue->holder != NULL;
 }
 
+static void check_submissions(const struct arl_engine *engine)
+{
+    ARL_EACH (const struct arl_submission, submission, &engine->submissions) {
+        const struct arl_request *request = &submission->request;
+        assert(submission->cause == 0 && request->script < ARL_SCRIPTS && !request->redirected);
+        assert((request->state != ARL_IDLE) == engine->connected); /* else it would never be written */
+    }
+    assert(arl_link_alone(&engine->ended_submissions)); /* events come before ARL_TICK */
+}
+
 void arl_check(const struct arl_engine *engine)
 {
     struct count count = {0};
@@ -69,6 +79,7 @@ void arl_check(const struct arl_engine *engine)
     assert(queues == engine->table.count);
     assert(count.waiting == engine->status.waiting && count.held == engine->status.held);
     assert(count.left == engine->left);
+    check_submissions(engine);
     assert(engine->connected || arl_outbox_first(&engine->outbox, false, ARL_NEVER) == NULL);
     uint32_t in_flight = 0;
     ARL_EACH (const struct arl_request, request, &engine->outbox.unanswered)
