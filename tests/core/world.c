@@ -99,6 +99,11 @@ static void note_command(struct world *world, const struct arl_command *command)
              command->whole ? " whole" : "");
         return;
     }
+    if (command->verb == ARL_SCRIPT) {
+        note(world, "SCRIPT %d %.1s%s", command->script->number, command->script->body,
+             command->whole ? " whole" : "");
+        return;
+    }
     memcpy(world->written[command->token[0]], command->token, ARL_TOKEN_SIZE);
     note(world, "%s t%d %lld%s", verbs[command->verb], command->token[0], (long long)(command->ttl / ARL_MS),
          command->whole ? " whole" : "");
@@ -108,12 +113,12 @@ static void note_event(struct world *world, const struct arl_event *event)
 {
     static const char *const causes[] = {
         "",          "done",  "gave up",   "lost",   "not owned", "server error", "unreachable",
-        "no answer", "moved", "no memory", "closed", "deferred",  "unreplicated"};
+        "no answer", "moved", "no memory", "closed", "deferred",  "unreplicated", "cut"};
     static const char *const reasons[] = {"", " expired", " limit", " refused", " deleted", " taken"};
     const char *owner = event->owner;
     if (event->kind == ARL_EVENT_GRANTED)
         note(world, "%s granted", owner);
-    else if (event->kind == ARL_EVENT_ENDED)
+    else if (event->kind == ARL_EVENT_ENDED || event->kind == ARL_EVENT_SCRIPT)
         note(world, "%s %s%s", owner, causes[event->cause], reasons[event->reason]);
     else if (event->kind == ARL_EVENT_EXTENDED)
         note(world, "%s extended %s", owner, causes[event->cause]);

@@ -3,7 +3,7 @@
  * Each output is "<ms> <what>" and a semicolon: commands as "TRY t1 10000" (key, where it is not "k", in
  * front; "whole" behind, where the script's text is sent), events as "granted A", "A lost expired",
  * "extended A done", "reset", "slow". Tokens are t1, t2, .. in the order in which they were drawn. Tests
- * compare whole traces. */
+ * compare whole traces. A script is "SCRIPT 0 a": its number and the first byte of its body. */
 #ifndef WORLD_H
 #define WORLD_H
 
