@@ -49,6 +49,8 @@ static void run_seed(struct sim *sim, const struct options *options, struct tota
     totals->stalls += sim->stalls;
     totals->kept += sim->kept;
     totals->queued += sim->queued;
+    totals->scripts += sim->scripts.count;
+    totals->late_ticks += sim->late_ticks;
     if (sim->plan.failover)
         count_failover(sim, totals);
 }
@@ -88,8 +90,9 @@ static void print_totals(const struct options *options, struct totals *totals, d
            (unsigned long long)options->first, (unsigned long long)totals->next - 1, totals->schedules,
            totals->counted, seconds, (double)totals->counted * 60 / seconds);
     printf("%ld acquisitions, %ld leases by the server's queue, %ld faults, %ld of them blocked loops; "
-           "%ld renewals by standbys\n",
-           totals->acquisitions, totals->queued, totals->faults, totals->stalls, totals->kept);
+           "%ld renewals by standbys, %ld scripts, %ld late ticks\n",
+           totals->acquisitions, totals->queued, totals->faults, totals->stalls, totals->kept,
+           totals->scripts, totals->late_ticks);
     if (totals->failovers[CONTROL_NONE] > 0 && !options->trace)
         print_failovers(totals);
     for (int judge = JUDGE_NONE + 1; judge < JUDGES; judge++) {

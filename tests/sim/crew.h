@@ -19,7 +19,7 @@ struct options {
 
 struct totals {
     atomic_ullong next; /* the first seed that nobody has taken */
-    atomic_long schedules, counted, acquisitions, faults, stalls, kept, queued;
+    atomic_long schedules, counted, acquisitions, faults, stalls, kept, queued, scripts, late_ticks;
     atomic_long failovers[CONTROLS], overlaps[CONTROLS]; /* schedules */
     atomic_long seen[SEEN_KINDS];                        /* schedules inside the guarantee */
     atomic_long found[JUDGES];

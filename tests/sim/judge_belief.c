@@ -148,6 +148,8 @@ static bool may_end(const struct sim *sim, const struct task *task, enum arl_cau
         return true;
     if (cause == ARL_UNREPLICATED)
         cause = ARL_NO_ANSWER;
+    if (cause == ARL_NO_ANSWER)
+        waited -= judge_silence_unread(process);
     bool away = cause == ARL_UNREACHABLE || cause == ARL_SERVER_ERROR || cause == ARL_MOVED;
     arl_ns for_good = cause == ARL_UNREACHABLE ? process->final_since : process->refused_at;
     if (away && (for_good >= task->asked_at || process->core->oldest))

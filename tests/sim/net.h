@@ -14,6 +14,7 @@
 
 struct poller;
 struct process;
+struct script;
 
 enum owner { OWNER_LOOP, OWNER_STANDBY, OWNER_POLLER };
 
@@ -23,12 +24,13 @@ struct message {
     struct conn *conn;
     struct server_command command;
     struct server_answer answer;
-    uint32_t request;  /* the engine's number of it */
-    arl_ns sent_at;    /* ns, true: when the command was written */
-    arl_ns local_at;   /* ns, of the writer's clock */
-    arl_ns arrives_at; /* ns, true: at its next stop; ARL_NEVER in a connection that has fallen silent */
-    bool repeated;     /* a relay has executed it once already */
-    bool redirected;   /* the first answer was that another server has the key */
+    struct script *script; /* of SCRIPT; else NULL */
+    uint32_t request;      /* the engine's number of it */
+    arl_ns sent_at;        /* ns, true: when the command was written */
+    arl_ns local_at;       /* ns, of the writer's clock */
+    arl_ns arrives_at;     /* ns, true: at its next stop; ARL_NEVER in a connection that has fallen silent */
+    bool repeated;         /* a relay has executed it once already */
+    bool redirected;       /* the first answer was that another server has the key */
 };
 
 struct conn {

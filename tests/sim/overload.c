@@ -42,6 +42,7 @@ struct rig {
     arl_ns second;                       /* .. in this second */
     enum arl_outcome error;              /* the reply to every command; ARL_ANSWERED: none */
     bool executes;                       /* despite that error */
+    int scripts;                         /* that were executed and reported */
 };
 
 /* ---- the link and the server ---- */
@@ -49,6 +50,8 @@ struct rig {
 static struct server_answer execute(struct job *job, const struct arl_command *command, arl_ns at)
 {
     bool held = job->expires_at > at;
+    if (command->token == NULL) /* the term is old; the value means nothing to a script */
+        return (struct server_answer){ARL_ANSWERED, HOUR / ARL_MS};
     if (command->verb == ARL_TRY || (command->verb == ARL_RENEW && held)) {
         job->expires_at = arl_ns_max(job->expires_at, at + command->ttl);
         return (struct server_answer){ARL_ANSWERED, 1};
@@ -64,10 +67,16 @@ static bool exceeds_limit(struct rig *rig, arl_ns at)
     return rig->rate_limit > 0 && rig->admitted > rig->rate_limit;
 }
 
+static arl_ns bytes_of(const struct arl_command *command)
+{
+    if (command->token == NULL)
+        return COMMAND_BYTES + (command->verb == ARL_SCRIPT ? (arl_ns)command->script->length : 0);
+    return (command->verb == ARL_LEAVE ? 2 : 1) * (KEY_BYTES + COMMAND_BYTES);
+}
+
 static void send_command(struct rig *rig, const struct arl_command *command)
 {
-    arl_ns bytes = (command->verb == ARL_LEAVE ? 2 : 1) * (KEY_BYTES + COMMAND_BYTES);
-    arl_ns transfer = rig->bandwidth > 0 ? bytes * ARL_SECOND / rig->bandwidth : 0;
+    arl_ns transfer = rig->bandwidth > 0 ? bytes_of(command) * ARL_SECOND / rig->bandwidth : 0;
     arl_ns at = rig->link_free_at = arl_ns_max(rig->link_free_at, rig->sim->now) + transfer;
     struct job *job = &rig->jobs[atoi(command->key)];
     struct server_answer answer = {.outcome = exceeds_limit(rig, at) ? ARL_UNSURE : rig->error};
@@ -102,6 +111,8 @@ static void take_event(struct rig *rig, const struct arl_event *event)
             (void)arl_release(rig->engine, job->handle, now);
     } else if (event->kind == ARL_EVENT_EXTENDED) {
         rig->failed += event->cause != ARL_DONE;
+    } else if (event->kind == ARL_EVENT_SCRIPT) {
+        rig->scripts += event->cause == ARL_DONE;
     } else if (event->kind == ARL_EVENT_ENDED) {
         rig->ended++;
         rig->failed += event->cause != ARL_DONE;
@@ -208,6 +219,29 @@ static void extensions_on_a_slow_link(struct rig *rig)
     expect_at_most(rig, JUDGE_LIVENESS, rig->failed, 0, "locks were lost or not extended on a slow link");
 }
 
+/* A renewal cannot overtake a script that was written, so flow control must weigh scripts by their size. The lease
+ * lasts as long as the transfer of 12.5 of the largest scripts: 1.5 s at 100 kB/s. */
+static void scripts_on_a_slow_link(struct rig *rig)
+{
+    static const char body[SCRIPT_BYTES_MAX];
+    struct dice *dice = &rig->sim->dice;
+    rig->bandwidth = dice_magnitude(dice, 50000, 200000);
+    const arl_ns transfer = SCRIPT_BYTES_MAX * ARL_SECOND / rig->bandwidth, ttl = transfer * 25 / 2;
+    const arl_ns smallest = dice_magnitude(dice, 10, SCRIPT_BYTES_MAX);
+    if (dice_chance(dice, 30))
+        arl_protect(rig->engine, (uint32_t)dice_below(dice, 2), ttl);
+    start_jobs(rig, 3, ttl, true);
+    run_for(rig, dice_between(dice, ARL_SECOND, ARL_SECOND + ttl));
+    for (int i = 0; i < BURST; i++) {
+        const struct arl_script script = {.body = body,
+                                          .length = (size_t)dice_magnitude(dice, smallest, SCRIPT_BYTES_MAX)};
+        (void)arl_submit(rig->engine, &script, NULL, rig->sim->now);
+    }
+    run_for(rig, 2 * BURST * transfer);
+    expect_at_most(rig, JUDGE_LIVENESS, rig->failed, 0, "locks were lost behind scripts");
+    expect_at_most(rig, JUDGE_LIVENESS, BURST - rig->scripts, 0, "scripts are unfinished on a slow link");
+}
+
 /* The opposite case: flow control must not starve a link that is only long, or becomes so in a burst. */
 static void long_link(struct rig *rig)
 {
@@ -300,7 +334,8 @@ static int draw(void *ctx, uint8_t bytes[ARL_TOKEN_SIZE])
 void overload_run(struct sim *sim)
 {
     static void (*const scenarios[])(struct rig *) = {
-        slow_link, extensions_on_a_slow_link, long_link, rate_limiter, busy_server, failing_proxy};
+        slow_link,    extensions_on_a_slow_link, scripts_on_a_slow_link, long_link, rate_limiter, busy_server,
+        failing_proxy};
     const struct arl_settings settings = {.alloc = take_memory,
                                           .release = give_memory,
                                           .draw = draw,

@@ -1,8 +1,8 @@
 /* sim.h - one schedule: a fleet of engines, foreign pollers, a server and the network between them.
  *
  * Everything follows from a 64-bit seed. What a schedule is made of has a file each: plan, clock, agenda and
- * dice; server and net; process (an engine, its loop and its connection), task (a user of it), standby,
- * poller; fault; ledger (every token and what became of it); judge_*. Failover schedules add node, replication,
+ * dice; server and net; process (an engine, its loop and its connection), task (a user of it), script,
+ * standby, poller; fault; ledger (every token and what became of it); judge_*. Failover schedules add node, replication,
  * failover and coverage. */
 #ifndef SIM_SIM_H
 #define SIM_SIM_H
@@ -20,6 +20,7 @@
 #include "poller.h"
 #include "process.h"
 #include "replication.h"
+#include "script.h"
 #include "server.h"
 
 struct sim {
@@ -50,6 +51,7 @@ struct sim {
     struct process processes[PROCESSES_MAX];
     struct poller pollers[POLLERS_MAX];
     struct ledger ledger;
+    struct scripts scripts;
     struct faults faults;
     struct key_record records[KEYS_MAX];
     struct alarm end;   /* faults stop, nothing new begins */
@@ -63,6 +65,7 @@ struct sim {
     int queued;          /* leases that the server's queue gave */
     int faults_happened; /* that found something to disturb */
     int stalls;          /* loops that were blocked */
+    int late_ticks;      /* after a loop was blocked twice */
     int kept;            /* renewals of the standbys' */
     uint64_t sets;       /* of new tokens so far: the register's numbers */
     long steps;          /* alarms that rang */
