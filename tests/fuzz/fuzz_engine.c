@@ -8,8 +8,12 @@
 
 #define HANDLES 6
 #define COMMANDS 64
+#define SCRIPTS 8 /* at a time */
+
+enum script_stage { SCRIPT_FREE, SCRIPT_TO_WRITE, SCRIPT_WRITTEN };
 
 struct owner {
+    enum script_stage scripts[SCRIPTS]; /* a script's body begins with its index here */
     struct arl_engine *engine;
     arl_ns now;
     struct arl_handle *handles[HANDLES];
@@ -30,6 +34,14 @@ static int draw(void *ctx, uint8_t bytes[ARL_TOKEN_SIZE])
     return 0;
 }
 
+static void end_script(const struct arl_event *event)
+{
+    enum script_stage *stage = event->owner;
+    FUZZ_CHECK(*stage != SCRIPT_FREE);
+    FUZZ_CHECK(event->cause == ARL_UNREACHABLE || *stage == SCRIPT_WRITTEN);
+    *stage = SCRIPT_FREE;
+}
+
 static void drain(struct owner *owner, bool may_write)
 {
     struct arl_output out;
@@ -40,10 +52,17 @@ static void drain(struct owner *owner, bool may_write)
             arl_disconnected(owner->engine, owner->now);
             owner->count = 0;
         }
+        if (kind == ARL_EVENT && out.event.kind == ARL_EVENT_SCRIPT)
+            end_script(&out.event);
         if (kind != ARL_COMMAND)
             continue;
-        if (!arl_is_barrier(out.command.verb))
+        if (out.command.verb == ARL_SCRIPT) {
+            enum script_stage *stage = &owner->scripts[(int)out.command.script->body[0]];
+            FUZZ_CHECK(*stage != SCRIPT_FREE);
+            *stage = SCRIPT_WRITTEN;
+        } else if (!arl_is_barrier(out.command.verb)) {
             memcpy(owner->token, out.command.token, ARL_TOKEN_SIZE);
+        }
         if (owner->count < COMMANDS) {
             owner->verbs[owner->count] = out.command.verb;
             owner->unanswered[owner->count++] = out.command.request;
@@ -67,6 +86,31 @@ static void acquire(struct owner *owner, struct fuzz_input *input, struct arl_ha
                                   .stall_limit = ttls[fuzz_below(input, 6)]};
     if (arl_acquire(owner->engine, &want, owner, owner->now, handle) != 0)
         *handle = NULL;
+}
+
+static void submit(struct owner *owner, struct fuzz_input *input)
+{
+    static char body[1 + 255 * 128];
+    unsigned lot = fuzz_byte(input);
+    enum script_stage *stage = &owner->scripts[lot % SCRIPTS];
+    const struct arl_script script = {
+        .number = (uint8_t)(lot / SCRIPTS % ARL_SCRIPTS), .body = body, .length = 1 + fuzz_byte(input) * 128};
+    body[0] = (char)(lot % SCRIPTS);
+    if (*stage == SCRIPT_FREE && arl_submit(owner->engine, &script, stage, owner->now) == 0)
+        *stage = SCRIPT_TO_WRITE;
+}
+
+static void set_limit(struct fuzz_input *input, struct arl_handle *handle)
+{
+    unsigned lot = fuzz_byte(input);
+    if (handle != NULL)
+        arl_set_limit(handle, (enum arl_limit)(lot % 4), 1 + lot / 4 * 100 * ARL_MS);
+}
+
+static void tick(struct owner *owner, arl_ns passed, bool late)
+{
+    owner->now += passed;
+    arl_tick_late(owner->engine, late ? owner->now - passed : owner->now, owner->now);
 }
 
 static void extend(struct owner *owner, struct arl_handle *handle, unsigned seconds)
@@ -159,6 +203,10 @@ static void step(struct owner *owner, struct fuzz_input *input)
         owner->count = 0;
         break;
     case 1:
+        if (lot >= 128) {
+            submit(owner, input);
+            break;
+        }
         arl_disconnected(owner->engine, owner->now);
         owner->count = 0;
         break;
@@ -169,7 +217,10 @@ static void step(struct owner *owner, struct fuzz_input *input)
         arl_push(owner->engine, &"key"[lot / 16 % 3], 1, lot < 200 ? owner->token : NULL, owner->now);
         break;
     case 4:
-        stand_by(owner, input);
+        if (lot >= 160)
+            set_limit(input, owner->handles[lot / 16 % HANDLES]);
+        else
+            stand_by(owner, input);
         break;
     case 5:
         if (lot > 240)
@@ -181,8 +232,7 @@ static void step(struct owner *owner, struct fuzz_input *input)
         break;
     case 6:
     case 7:
-        owner->now += (arl_ns)fuzz_byte(input) * (lot > 128 ? ARL_SECOND / 10 : ARL_MS);
-        arl_tick(owner->engine, owner->now);
+        tick(owner, (arl_ns)fuzz_byte(input) * (lot > 128 ? ARL_SECOND / 10 : ARL_MS), lot / 16 % 4 == 3);
         break;
     case 8:
     case 9:
@@ -194,6 +244,17 @@ static void step(struct owner *owner, struct fuzz_input *input)
         use(owner, input, &owner->handles[lot / 16 % HANDLES]);
     }
     drain(owner, lot % 5 != 0);
+    FUZZ_CHECK(arl_silent_for(owner->engine, owner->now) >= 0);
+}
+
+/* After a disconnect and a failed dial, each script has had its event. */
+static void end_all_scripts(struct owner *owner)
+{
+    arl_disconnected(owner->engine, owner->now);
+    arl_unreachable(owner->engine, false, owner->now, owner->now);
+    drain(owner, true);
+    for (int i = 0; i < SCRIPTS; i++)
+        FUZZ_CHECK(owner->scripts[i] == SCRIPT_FREE);
 }
 
 static void run(const uint8_t *data, size_t size, bool protect)
@@ -213,6 +274,8 @@ static void run(const uint8_t *data, size_t size, bool protect)
         arl_protect(owner.engine, (uint32_t)(settings.seed % 2), 2 * ARL_SECOND);
     while (fuzz_more(&input))
         step(&owner, &input);
+    if (settings.seed % 4 < 2) /* else arl_del must free the scripts */
+        end_all_scripts(&owner);
     owner.memory.fail = 0;
     for (int i = 0; i < HANDLES; i++) {
         if (owner.handles[i] != NULL)

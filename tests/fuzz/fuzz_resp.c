@@ -50,6 +50,8 @@ static const char *const words[] = {
     ">3\r\n",        "$7\r\nmessage\r\n",
     "+PONG\r\n",     "$39\r\nf47ac10b-58cc-8372-a567-0e02b2c3d479 k\r\n",
     "$3\r\n- k\r\n", "$5\r\narl:1\r\n",
+    "*1024\r\n",     "*1025\r\n",
+    "$65532\r\n",    "$65537\r\n",
 };
 
 #define LONG_WORD 200 /* from here on a byte stands for a run of itself */
@@ -89,7 +91,7 @@ struct answers {
         enum arl_outcome outcome;
         int64_t value;
         size_t length;
-        uint32_t sum; /* of an error's text, or of a push's key and token */
+        uint32_t sum; /* of an error's text, a list, or a push's key and token */
     } rows[REPLIES_MAX];
     size_t count;
     bool broken;
@@ -98,6 +100,8 @@ struct answers {
 static enum arl_verb awaited(const struct plan *plan, size_t reply)
 {
     unsigned fixed = plan->verbs & 7;
+    if (plan->verbs >= 0xF0)
+        return ARL_SCRIPT;
     if (fixed < 7)
         return (enum arl_verb)fixed;
     return (enum arl_verb)((reply * (plan->verbs >> 3) + reply / 3) % (ARL_VERBS + 1));
@@ -110,7 +114,23 @@ static uint32_t sum_of(uint32_t sum, const void *bytes, size_t length)
     return sum;
 }
 
-static void note(struct answers *answers, int item, const struct resp_answer *answer)
+/* The elements must fill the list exactly, because its user trusts their lengths. */
+static uint32_t sum_of_list(const struct resp_answer *answer)
+{
+    size_t elements = 0;
+    uint32_t length;
+    FUZZ_CHECK(answer->list_length <= RESP_LIST_MAX);
+    for (size_t at = 0; at < answer->list_length; at += length, elements++) {
+        FUZZ_CHECK(answer->list_length - at >= sizeof(length));
+        memcpy(&length, answer->list + at, sizeof(length));
+        at += sizeof(length);
+        FUZZ_CHECK(length <= answer->list_length - at);
+    }
+    FUZZ_CHECK(elements <= RESP_ELEMENTS_MAX);
+    return sum_of(0, answer->list, answer->list_length);
+}
+
+static void note(struct answers *answers, enum arl_verb verb, int item, const struct resp_answer *answer)
 {
     const char *text = item == RESP_PUSH ? answer->key : answer->error;
     size_t length = item == RESP_PUSH ? answer->key_length : answer->error_length;
@@ -120,6 +140,10 @@ static void note(struct answers *answers, int item, const struct resp_answer *an
     FUZZ_CHECK(text != NULL || length == 0);
     if (item == RESP_PUSH && answer->token != NULL)
         sum = sum_of(sum, answer->token, ARL_TOKEN_SIZE);
+    if (item == RESP_REPLY && verb == ARL_SCRIPT && answer->outcome == ARL_ANSWERED)
+        sum = sum_of_list(answer);
+    else
+        FUZZ_CHECK(answer->list_length == 0);
     if (answers->count < REPLIES_MAX) {
         answers->rows[answers->count].item = item;
         answers->rows[answers->count].outcome = answer->outcome;
@@ -159,7 +183,7 @@ static int read_all(struct resp_reader *reader, const struct plan *plan, struct 
     struct resp_answer answer;
     int rc;
     while ((rc = resp_read(reader, awaited(plan, answers->count), &answer)) > 0)
-        note(answers, rc, &answer);
+        note(answers, awaited(plan, answers->count), rc, &answer);
     return rc;
 }
 
