@@ -64,8 +64,10 @@ void judge_silence_tick(struct sim *sim, struct process *process, arl_ns read_un
             continue;
         arl_ns timeout = renewal_timeout(sim, task);
         shortest = arl_ns_min(shortest, timeout);
-        /* An earlier late tick may have put off the holder's timer, and a WAIT adds to the timeout. */
-        if (renewal->request != 0 && renewal->token == task->token && !plan_protects(&sim->plan))
+        /* An earlier late tick, or another input at this instant, may have put off the holder's timer. A WAIT
+         * adds to the timeout. */
+        if (renewal->request != 0 && renewal->token == task->token && !plan_protects(&sim->plan) &&
+            silence->drained_at != process_now(process))
             silence->must_time_out |=
                 read_until - arl_ns_max(renewal->sent_at, silence->since) >= timeout + silence->most_unread;
     }
@@ -127,4 +129,5 @@ void judge_silence_drained(struct sim *sim, struct process *process, const struc
     bool busy = silence->unanswered > 0 || out->to_write;
     silence->busy_since = busy ? arl_ns_min(silence->busy_since, process_now(process)) : ARL_NEVER;
     silence->ticking = silence->must_time_out = false;
+    silence->drained_at = process_now(process);
 }
