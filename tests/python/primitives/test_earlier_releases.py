@@ -10,8 +10,9 @@ import pytest
 from support.released import RELEASES, build_release, selected_releases
 from support.waiting import aeventually
 
-from aioredlock_c import Lock, Redisson, Semaphore, stats
+from aioredlock_c import Lock, MultiLock, ReadWriteLock, Redisson, RLock, Semaphore, locked, stats
 
+CONTENTION = 0.1  # seconds for which an acquire must keep waiting
 # Evaluates each line of its input, awaits the result, and prints it.
 PEER = """
 import asyncio, sys
@@ -26,6 +27,10 @@ async def count(times):
     for _ in range(times):
         async with Redisson(client, key, retry_count=None):
             await client.set(f"{key}-count", int(await client.get(f"{key}-count") or 0) + 1)
+
+async def enter(lock):
+    global held
+    held = await lock.acquire()
 
 async def main():
     global last
@@ -80,13 +85,63 @@ async def check_fencing_tokens(peer, client, key):
     await peer("lock.release()")
 
 
-async def check_permits(peer, client, key):
-    async with Semaphore(client, key, 2):
-        await peer("Semaphore(client, key, 2).acquire()")
-        assert await peer("(permit := last).owned()") == "True"
-        assert await peer("Semaphore(client, key, 2).acquire(0)") == "None"
-        assert await Semaphore(client, key, 2).acquire(0) is None
-        await peer("permit.release()")
+async def check_exclusion(peer, ours, theirs):
+    """Each side waits for the other's hold, and acquires after its release."""
+    await peer(f"enter({theirs})")
+    waiting = asyncio.create_task(ours.acquire())
+    assert await ours.acquire(blocking_timeout=CONTENTION) is None
+    assert not waiting.done()
+    await peer("held.release()")
+    held = await waiting
+
+    assert await peer(f"{theirs}.acquire(blocking_timeout=0)") == "None"
+    waiting = asyncio.create_task(peer(f"enter({theirs})"))
+    await asyncio.wait([waiting], timeout=CONTENTION)
+    assert not waiting.done()
+    await held.release()
+    await waiting
+    await peer("held.release()")
+
+
+async def check_permits(peer, client, key, limit):
+    """Both sides hold permits, and pass the last one to each other."""
+    ours, theirs = Semaphore(client, key, limit), f"Semaphore(client, key, {limit})"
+    permits = [await ours.acquire() for _ in range(limit // 2)]
+    await peer(f"asyncio.gather(*({theirs}.acquire() for _ in range({limit - len(permits) - 1})))")
+    await peer("asyncio.sleep(0, permits := last)")
+    await check_exclusion(peer, ours, theirs)
+    await peer("asyncio.gather(*(permit.release() for permit in permits))")
+    for permit in permits:
+        await permit.release()
+
+
+async def check_reentrant_locks(peer, client, key):
+    await check_exclusion(peer, RLock(client, key), "RLock(client, key)")
+    both = MultiLock(client, [f"{key}-a", key])
+    await check_exclusion(peer, both, "MultiLock(client, [key, f'{key}-b'])")
+    await check_exclusion(peer, both, "RLock(client, f'{key}-a')")
+
+
+async def check_decorator(peer, client, key):
+    @locked(client, key)
+    async def ours():
+        return await peer("Lock(client, key).acquire(blocking=False)")
+
+    assert await ours() == "False"
+    theirs = "locked(client, key, blocking_timeout=0)(count)(0)"
+    async with Lock(client, key):
+        assert "LockNotAcquiredError" in await peer(f"asyncio.gather({theirs}, return_exceptions=True)")
+    assert await peer(theirs) == "None"
+
+
+async def check_read_write_lock(peer, client, key):
+    ours, theirs = ReadWriteLock(client, key), "ReadWriteLock(client, key)"
+    await check_exclusion(peer, ours.read, f"{theirs}.write")
+    await check_exclusion(peer, ours.write, f"{theirs}.read")
+    await check_exclusion(peer, ours.write, f"{theirs}.write")
+    async with ours.read:
+        await peer(f"enter({theirs}.read)")
+    await peer("held.release()")
 
 
 @pytest.mark.slow
@@ -122,7 +177,12 @@ def test_an_earlier_release_shares_keys_with_ours(run, any_server, key, tmp_path
                     )
                 if "6e18bed" in includes:
                     await check_fencing_tokens(peer, client, key)
-                    await check_permits(peer, client, key)
+                    for limit in 3, 16, 50:
+                        await check_permits(peer, client, key, limit)
+                if "4da7380" in includes:
+                    await check_reentrant_locks(peer, client, key)
+                    await check_decorator(peer, client, key)
+                    await check_read_write_lock(peer, client, key)
                 await peer("aclose(client)")
             finally:
                 process.kill()

@@ -23,12 +23,18 @@ RELEASES = (
     "64fe28e",  # the waiters' heartbeat
     "e96af71",  # tokens with process and time
     "6e18bed",  # permit and fence keys
+    "4da7380",  # read-write locks, and the board of a large semaphore
 )
+# The lock types of the releases from which a rolling upgrade is tested by default.
+EXPORTS = {
+    "6e18bed": ("Lock", "Redisson", "Semaphore"),
+    "4da7380": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
+}
 
 
 def selected_releases() -> tuple[str, ...]:
-    """Return the newest release, or all with AIOREDLOCK_TEST_RELEASES=all: each takes seconds to compile."""
-    return RELEASES if os.environ.get("AIOREDLOCK_TEST_RELEASES") == "all" else RELEASES[-1:]
+    """Return those of EXPORTS, or all with AIOREDLOCK_TEST_RELEASES=all: each takes seconds to compile."""
+    return RELEASES if os.environ.get("AIOREDLOCK_TEST_RELEASES") == "all" else tuple(EXPORTS)
 
 
 def build_release(commit: str, folder: Path) -> None:
