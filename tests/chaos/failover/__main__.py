@@ -13,15 +13,15 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-import pytest
-from support.released import ROOT, build_release
+from support.released import EXPORTS, ROOT
 from support.servers import found_binaries
 
 from chaos.failover.scenario import SCENARIOS, Run
 from chaos.failover.topologies import ScenarioError
 from chaos.plan import seed_of_commit
+from chaos.releases import Version, built_releases
 
-EARLIER_RELEASE = "6e18bed"
+DEFAULT_RELEASE = "6e18bed"
 
 
 def judge(run: Run) -> list[str]:
@@ -37,7 +37,7 @@ def judge(run: Run) -> list[str]:
     ]
 
 
-def passes(name: str, kind: str, use_tls: bool, earlier: Path | None) -> bool:
+def passes(name: str, kind: str, use_tls: bool, earlier: list[Version]) -> bool:
     print(f"{name} on {kind}{' with TLS' * use_tls}", flush=True)
     (logs := ROOT / "build/chaos").mkdir(parents=True, exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix=f"{name}-{kind}-", dir=logs))
@@ -61,6 +61,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m chaos.failover", description=__doc__)
     parser.add_argument("--only", choices=SCENARIOS, help="run one scenario")
     parser.add_argument("--all", action="store_true", help="use every server, with and without TLS")
+    parser.add_argument("--mixed", action="store_true", help=f"use the releases {' and '.join(EXPORTS)}")
     parser.add_argument(
         "--seed",
         type=int,
@@ -75,12 +76,7 @@ def main() -> int:
     else:
         print(f"SEED={options.seed}")
         runs = [(name, kinds[n % len(kinds)], n % 2 == 1) for n, name in enumerate(SCENARIOS, options.seed)]
-    with tempfile.TemporaryDirectory() as folder:
-        try:
-            build_release(EARLIER_RELEASE, earlier := Path(folder).resolve())
-        except pytest.skip.Exception as skipped:
-            print(skipped)
-            earlier = None
+    with built_releases(EXPORTS if options.mixed else [DEFAULT_RELEASE]) as earlier:
         results = [passes(name, *rest, earlier) for name, *rest in runs if options.only in (None, name)]
     return 0 if all(results) else 1
 

@@ -14,19 +14,20 @@ from pathlib import Path
 from support.released import ROOT
 
 from chaos.failover.jobs import Job
+from chaos.releases import CURRENT, Version
 
 
 class Worker:
-    """A process that imports aioredlock_c from `package_root`."""
+    """A process that runs `version` of the package."""
 
-    def __init__(self, log: Path, package_root: Path = ROOT) -> None:
-        self.log = log
+    def __init__(self, log: Path, version: Version = CURRENT) -> None:
+        self.log, self.version = log, version
         self._ends: dict[str, dict[float, float]] = defaultdict(dict)  # by key and start
-        path = os.pathsep.join(map(str, [package_root, ROOT / "tests", ROOT / "tests/python"]))
+        path = os.pathsep.join(map(str, [version.folder, ROOT / "tests", ROOT / "tests/python"]))
         with log.open("w") as errors:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "chaos.failover.worker"],
-                cwd=package_root,
+                cwd=version.folder,
                 # Loading the system's certificates would take 0.1 s for each TLS connection.
                 env={**os.environ, "PYTHONPATH": path, "SSL_CERT_FILE": os.devnull},
                 stdin=subprocess.PIPE,

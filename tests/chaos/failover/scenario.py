@@ -19,7 +19,7 @@ import aioredlock_c.sync
 from chaos.clock import now
 from chaos.failover.gate import EVERYBODY, replica_at
 from chaos.failover.history import Worker, overlaps
-from chaos.failover.jobs import GRACE, ISOLATED_USER, PRIMITIVES, Job
+from chaos.failover.jobs import GRACE, ISOLATED_USER, OPPOSITE_SIDE, PRIMITIVES, Job
 from chaos.failover.topologies import (
     FAST_DETECTION_MS,
     HASH_TAG,
@@ -30,10 +30,11 @@ from chaos.failover.topologies import (
     Topology,
     wait_for,
 )
+from chaos.releases import Version
 
 SHORT_LEASE, LONG_LEASE, TURN = GRACE, 3600.0, 0.5  # seconds
 SHARED_TURNS = 2
-IN_EARLIER_RELEASE = "Lock", "Redisson"
+UNPROTECTED_RELEASE = "6e18bed"  # it has no protect_locks()
 
 
 @dataclass(frozen=True)
@@ -71,7 +72,7 @@ class Run:
         kind: str,
         use_tls: bool,
         folder: Path,
-        earlier: Path | None,
+        earlier: list[Version],
     ) -> None:
         context, authority = tls.authority(folder)
         self.scenario, self.authority = scenario, str(authority) if use_tls else None
@@ -81,7 +82,11 @@ class Run:
         self.local_gate = self.topology.new_gate(self.topology.primary.server.port)  # survives the partition
         self.holder = stack.enter_context(closing(Worker(folder / "holder.log")))
         self.contender = stack.enter_context(closing(Worker(folder / "contender.log")))
-        self.earlier = earlier and stack.enter_context(closing(Worker(folder / "earlier.log", earlier)))
+        self.earlier = [
+            stack.enter_context(closing(Worker(folder / f"{each}.log", each))) for each in earlier
+        ]
+        self.protectable = [self.holder]
+        self.protectable += [each for each in self.earlier if each.version.commit != UNPROTECTED_RELEASE]
         self.contests: list[Contest] = []
 
     def play(self) -> None:
@@ -99,7 +104,7 @@ class Run:
         )
         self._wait(
             "the other process has its turns again",
-            lambda: [key for key in taking_turns if not self.holder.held_after(key, granted)],
+            lambda: [each.key for each in taking_turns if not each.rival.held_after(each.key, granted)],
         )
         self._wait(
             "each unprotected lock has two holders",
@@ -112,52 +117,66 @@ class Run:
 
     def _wait(self, event: str, missing: Callable[[], object]) -> None:
         def missing_while_alive() -> object:
-            for worker in filter(None, [self.holder, self.contender, self.earlier]):
+            for worker in self.holder, self.contender, *self.earlier:
                 if worker.process.poll() is not None:
                     raise ScenarioError(f"a worker has exited:\n{worker.log.read_text()[-2000:]}")
             return missing()
 
         wait_for(event, missing_while_alive)
 
-    def _jobs(self, group: str, rival: Worker, forms=("asyncio", "sync")) -> list[Job]:
-        """Return a protected job for each primitive and form that `rival` has."""
+    def _jobs(self, group: str, rival: Worker, protected: bool, forms=("asyncio", "sync")) -> list[Job]:
+        """Return a job for each primitive and form that `rival` has and, if asked for, can protect."""
         client = self.topology.name, self.topology.ports, self.authority
         return [
-            Job(f"{HASH_TAG}{group}/{name}/{form}", name, form, True, SHORT_LEASE, *client)
-            for name in (IN_EARLIER_RELEASE if rival is self.earlier else PRIMITIVES)
+            Job(f"{HASH_TAG}{group}/{name}/{form}", name, form, protected, SHORT_LEASE, *client)
+            for name in PRIMITIVES
+            if rival.version.has(name.split()[0]) and not (protected and name in OPPOSITE_SIDE)
             for form in forms
             if form != "sync" or hasattr(aioredlock_c.sync, name.split()[0])
         ]
 
+    def _contend(self, job: Job, protected: bool) -> None:
+        """Let the contender compete with the holder of `job`."""
+        if job.primitive in OPPOSITE_SIDE:
+            job, protected = replace(job, primitive=OPPOSITE_SIDE[job.primitive]), False
+        self.contender.start(replace(job, protected=protected))
+
     def _share_locks(self, when: str) -> None:
         """While the primary does not change, a protected and an unprotected process exclude each other."""
-        rival = self.earlier or self.holder
-        group = f"turns with {'the earlier release' if self.earlier else 'an unprotected process'}, {when}"
-        jobs = [replace(job, hold=TURN, turns=SHARED_TURNS) for job in self._jobs(group, rival)]
-        for job in jobs:
-            self.contests.append(Contest(group, job.key, rival, expects_overlap=False))
-            self.contender.start(job)
+        turns = []
+        for rival in self.earlier or [self.holder]:
+            group = f"turns with {rival.version}, {when}"
+            for job in self._jobs(group, rival, protected=False):
+                turns.append((rival, job := replace(job, hold=TURN, turns=SHARED_TURNS)))
+                self.contests.append(Contest(group, job.key, rival, expects_overlap=False))
+                self._contend(job, protected=True)
         # Otherwise the rival would have all its turns during the first grace period.
         self._wait(
-            "locks are granted", lambda: [job.key for job in jobs if not self.contender.holds(job.key)]
+            "locks are granted", lambda: [job.key for _, job in turns if not self.contender.holds(job.key)]
         )
-        for job in jobs:
-            rival.start(replace(job, protected=False))
-        both = rival, self.contender
+        for rival, job in turns:
+            rival.start(job)
         self._wait(
             "both processes have had their turns",
-            lambda: [job.key for job in jobs for each in both if len(each.holds(job.key)) < SHARED_TURNS],
+            lambda: [
+                job.key
+                for rival, job in turns
+                for each in (rival, self.contender)
+                if len(each.holds(job.key)) < SHARED_TURNS
+            ],
         )
 
-    def _start_turns(self) -> list[str]:
-        """Let two processes that both follow the failover pass locks to each other. Return the keys."""
-        group = "protected, taking turns"
-        jobs = [replace(job, hold=TURN) for job in self._jobs(group, self.holder)]
-        for job in jobs:
-            self.contests.append(Contest(group, job.key, self.holder, expects_overlap=False))
-            self.holder.start(job)
-            self.contender.start(job)
-        return [job.key for job in jobs]
+    def _start_turns(self) -> list[Contest]:
+        """Let two processes that both follow the failover pass locks to each other."""
+        contests = []
+        for rival in self.protectable:
+            group = f"protected, taking turns with {rival.version}"
+            for job in self._jobs(group, rival, protected=True):
+                contests.append(Contest(group, job.key, rival, expects_overlap=False))
+                for worker in rival, self.contender:
+                    worker.start(replace(job, hold=TURN))
+        self.contests += contests
+        return contests
 
     def _start_isolated_holders(self) -> None:
         if self.scenario.crash:
@@ -167,23 +186,26 @@ class Run:
             lease, route = SHORT_LEASE, {"topology": "direct", "ports": [self.local_gate.port]}
         # The name, the holder, and whether the holder and the contender are protected.
         groups = [("protected", self.holder, True, True), ("unprotected", self.holder, False, False)]
-        if self.earlier:
-            groups.append(("held by the earlier release", self.earlier, False, True))
+        for each in self.earlier:
+            protected = each in self.protectable
+            groups.append(
+                (f"{'' if protected else 'un'}protected, held by {each.version}", each, protected, True)
+            )
         contending = []
         for group, holder, protects_holder, protects_contender in groups:
-            for job in self._jobs(group, holder, ("asyncio", "sync", "blocked")):
+            for job in self._jobs(group, holder, protects_holder, ("asyncio", "sync", "blocked")):
                 self.contests.append(Contest(group, job.key, holder, expects_overlap=not protects_holder))
-                holder.start(replace(job, protected=protects_holder, lease=lease, **route))
+                holder.start(replace(job, lease=lease, **route))
                 if job.form == "blocked":  # each has its own client; avoid a burst of connections
                     self._wait(f"{job.key} is held", lambda job=job, holder=holder: not holder.holds(job.key))
                 form = "asyncio" if job.form == "blocked" else job.form
-                contending.append(replace(job, protected=protects_contender, form=form))
+                contending.append((replace(job, form=form), protects_contender))
         self._wait(
             "all locks are held",
             lambda: [each.key for each in self.contests if not each.rival.holds(each.key)],
         )
-        for job in contending:
-            self.contender.start(job)
+        for job, protected in contending:
+            self._contend(job, protected)
 
     def _fail_over(self) -> float:
         """Cause the fault and wait for the failover. Return a time shortly before the promotion."""
@@ -211,7 +233,7 @@ class Run:
 
     def _check_grace_period(self, promoted: float) -> float:
         """Acquire a new lock, which only the new primary can grant. Return when that happened."""
-        job = self._jobs("new", self.contender)[0]
+        job = self._jobs("new", self.contender, protected=True)[0]
         self.contender.start(job)
         self._wait("the new primary grants a lock", lambda: not self.contender.holds(job.key))
         self.topology.set_detection(SLOW_DETECTION_MS)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import inspect
 import json
 import logging
 import os
@@ -25,7 +24,7 @@ from support.looped import HOST
 import aioredlock_c
 import aioredlock_c.sync
 from chaos.clock import now
-from chaos.failover.jobs import GRACE, ISOLATED_USER, PRIMITIVES, SERVICE, Job
+from chaos.failover.jobs import GRACE, ISOLATED_USER, PRIMITIVES, SERVICE, Job, resolved
 
 INTERVAL = 0.2  # seconds between two calls of is_locked(), and before another attempt
 EXPECTED = redis.RedisError, redis.exceptions.RedisClusterException, aioredlock_c.LockError
@@ -49,10 +48,6 @@ def client_for(library, protected, topology, ports, authority, isolated, thread)
     if protected:
         aioredlock_c.protect_locks(client, replicas=1, grace=GRACE)
     return client
-
-
-async def resolved(result):
-    return await result if inspect.isawaitable(result) else result
 
 
 async def take_turns(job: Job) -> None:

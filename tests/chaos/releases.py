@@ -1,0 +1,45 @@
+"""The versions of the package that workers run: this checkout, and earlier releases from the git history."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from support.released import EXPORTS, ROOT, build_release
+
+
+@dataclass(frozen=True)
+class Version:
+    """A build of the package, importable from `folder`. `commit` is empty for this checkout."""
+
+    commit: str = ""
+    folder: Path = ROOT
+
+    def __str__(self) -> str:
+        return self.commit or "this checkout"
+
+    def has(self, export: str) -> bool:
+        return not self.commit or export in EXPORTS[self.commit]
+
+
+CURRENT = Version()
+
+
+@contextmanager
+def built_releases(commits: Iterable[str]) -> Iterator[list[Version]]:
+    """Build the releases that the git history has, and print which ones were skipped."""
+    with tempfile.TemporaryDirectory() as parent:
+        releases = []
+        for commit in commits:
+            (folder := Path(parent, commit).resolve()).mkdir()
+            try:
+                build_release(commit, folder)
+            except pytest.skip.Exception as skipped:
+                print(skipped)
+            else:
+                releases.append(Version(commit, folder))
+        yield releases
