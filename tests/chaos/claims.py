@@ -84,7 +84,7 @@ def judge_claims(claims: list[Claim], journal: list[Done]) -> list[str]:
     return violations
 
 
-def judge_coverage(claims: list[Claim]) -> list[str]:
+def judge_coverage(claims: list[Claim], subjects: list[Subject] = SUBJECTS) -> list[str]:
     """A run proves nothing about a primitive that was never held."""
     held = {claim.subject for claim in claims}
-    return [f"traffic: {subject} was never held" for subject in SUBJECTS if subject not in held]
+    return [f"traffic: {subject} was never held" for subject in subjects if subject not in held]

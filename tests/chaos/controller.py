@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from contract.subjects import Subject
+
 from chaos import claims, judges
 from chaos.clock import watch_loop
 from chaos.faults import Injector
@@ -20,7 +22,8 @@ from chaos.plan import RATE, WORKERS, make_plan
 from chaos.proxy import HOST, ChaosProxy
 from chaos.records import Done, Hold, read_lines, read_logs
 from chaos.register import Visit
-from chaos.server import ChaosServer
+from chaos.releases import CURRENT, Version
+from chaos.topologies import TOPOLOGIES
 
 TASKS = 10  # of each worker
 KEYS = 32
@@ -41,6 +44,16 @@ class Setup:
     keys: int = KEYS
     only: str = ""  # the one kind of fault, if not all of the plan
     cheat: str = ""  # which lock the workers use (chaos.cheats)
+    topology: str = "single"
+    versions: tuple[Version, ...] = (CURRENT,)
+
+    def version_of(self, worker: int) -> Version:
+        """Assign the versions to pairs of workers, so that each version runs on asyncio and on uvloop."""
+        return self.versions[worker // 2 % len(self.versions)]
+
+
+def subjects_of(version: Version) -> list[Subject]:
+    return [subject for subject in claims.SUBJECTS if version.has(subject.export)]
 
 
 @dataclass
@@ -51,7 +64,7 @@ class Verdict:
     counts: dict[str, int]
     violations: list[str]
     holds: list[Hold] = field(repr=False, default_factory=list)
-    family: list[claims.Claim] = field(repr=False, default_factory=list)
+    family: dict[Version, list[claims.Claim]] = field(repr=False, default_factory=dict)
 
 
 class Run:
@@ -62,7 +75,7 @@ class Run:
         self._directory = directory
         self._workers: list[Worker] = []
         self._proxies: list[ChaosProxy] = []
-        self._server = ChaosServer(setup.server, directory, keep=setup.plan == "safe")
+        self._server = TOPOLOGIES[setup.topology](setup.server, directory, keep=setup.plan == "safe")
         self._register: RegisterProcess | None = None
         self.slow: list[Done] = []  # when this process was
 
@@ -71,20 +84,21 @@ class Run:
         await self._server.start()
         self._register = RegisterProcess.start(self._directory)
         for index in range(setup.workers):
-            proxy = ChaosProxy(HOST, self._server.port)
+            proxy = ChaosProxy(HOST, *self._server.ports)
             await proxy.start()
             self._proxies.append(proxy)
+            version = setup.version_of(index)
             settings = {
                 "plan": setup.plan,
                 "seed": setup.seed,
-                "port": proxy.port,
+                "route": self._server.route(proxy.ports),
                 "tasks": setup.tasks,
                 "keys": setup.keys,
                 "register": self._register.path,
                 "cheat": setup.cheat,
-                "family": not setup.cheat,
+                "family": [] if setup.cheat else list(map(str, subjects_of(version))),
             }
-            self._workers.append(Worker(index, self._directory, settings))
+            self._workers.append(Worker(index, self._directory, settings, version))
 
     async def go(self) -> tuple[list[Done], dict[str, Any], list[str]]:
         """Does the plan; gives its faults, the register's report, and what went wrong besides."""
@@ -182,7 +196,10 @@ async def _run(setup: Setup, directory: Path) -> Verdict:
     faults = Counter(fault.kind for fault in journal)
     if faults["block"]:
         faults["block"] = min(faults["block"], counts["blocked"])  # the others were asked for in vain
-    return Verdict(+faults, counts, violations, holds, family)
+    by_version: dict[Version, list[claims.Claim]] = {version: [] for version in setup.versions}
+    for claim in family:
+        by_version[setup.version_of(int(claim.hold.partition(".")[0]))].append(claim)
+    return Verdict(+faults, counts, violations, holds, by_version)
 
 
 def run_plan(setup: Setup, keep: Path | None = None) -> Verdict:
@@ -191,7 +208,7 @@ def run_plan(setup: Setup, keep: Path | None = None) -> Verdict:
     try:
         verdict = asyncio.run(_run(setup, directory))
         if verdict.violations and keep is not None:
-            target = keep / f"{setup.plan}-{setup.seed}"
+            target = keep / f"{setup.topology}-{setup.plan}-{setup.seed}"
             shutil.rmtree(target, ignore_errors=True)
             shutil.copytree(directory, target, ignore=shutil.ignore_patterns("register"))
         return verdict

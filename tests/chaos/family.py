@@ -11,13 +11,16 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import redis
 import redis.asyncio
-from contract.subjects import Subject
-from redis.exceptions import RedisError
+from contract.subjects import BY_ID, Subject
+from redis.exceptions import RedisClusterException, RedisError
 
-from chaos.claims import LEASE, PREFIX, SUBJECTS
+import aioredlock_c
+from chaos.claims import LEASE, PREFIX
+from chaos.clients import new_client
 from chaos.clock import now
 from chaos.records import Log
 
@@ -27,6 +30,14 @@ CHECK_INTERVAL = 0.2  # seconds between two records of a holder
 EXCLUSIVE_KEYS = 16  # shared by Lock, RLock, MultiLock and `locked`
 READ_WRITE_LOCKS = 3
 SMALL_SEMAPHORES = 2
+ERRORS = RedisError, RedisClusterException
+
+
+def create(subject: Subject, client: object, name: str, wait: float) -> object:
+    if not hasattr(aioredlock_c, "RLock"):  # version 0.2, which has no argument `lease`
+        arguments = [name, subject.limit] if subject.export == "Semaphore" else subject.names(name)
+        return subject.factory(client, *arguments, timeout=LEASE, renew=True, blocking_timeout=wait)
+    return subject.create(client, name, LEASE, blocking_timeout=wait)
 
 
 class Attempt:
@@ -47,7 +58,7 @@ class Attempt:
             subject = replace(subject, suffixes=tuple(map(str, numbers)))
         self._subject, self._keys = subject, subject.names(PREFIX + name)
         wait = 0 if dice.random() < 0.1 else WAIT_TIMEOUT
-        self._lock = subject.create(client, PREFIX + name, LEASE, blocking_timeout=wait)
+        self._lock = create(subject, client, PREFIX + name, wait)
 
     def _work(self, handle) -> Iterator[float]:
         """Yield the seconds to sleep inside the block."""
@@ -67,7 +78,7 @@ class Attempt:
             for seconds in self._work(handle):
                 time.sleep(seconds)
 
-        with contextlib.suppress(RedisError):
+        with contextlib.suppress(*ERRORS):
             self._subject.call(self._lock, body)
             self._log.add("valid", self._hold, now())
 
@@ -80,15 +91,18 @@ class Attempt:
                 self._log.add("left", self._hold, now())
                 raise
 
-        with contextlib.suppress(RedisError, asyncio.TimeoutError):
+        with contextlib.suppress(*ERRORS, asyncio.TimeoutError):
             await asyncio.wait_for(self._subject.acall(self._lock, body), cancel_after)
             self._log.add("valid", self._hold, now())
 
 
-async def use_family(worker: str, seed: int, directory: Path, finishing: asyncio.Event, **connection) -> None:
-    """Run a task or a thread for each subject until `finishing` is set. `connection` is passed to the clients."""
+async def use_family(
+    worker: str, seed: int, names: list[str], directory: Path, finishing: asyncio.Event, route: dict[str, Any]
+) -> None:
+    """Run a task or a thread for each named subject until `finishing` is set."""
     log = Log(directory / f"family-{worker}.log")
-    subjects = [*SUBJECTS, *(each for each in SUBJECTS if each.kind == "large_semaphore")]
+    subjects = [BY_ID[name] for name in names]
+    subjects += [each for each in subjects if each.kind == "large_semaphore"]
 
     async def repeat(number: int, subject: Subject) -> None:
         dice = random.Random(f"{seed} {worker} family {number}")
@@ -103,6 +117,12 @@ async def use_family(worker: str, seed: int, directory: Path, finishing: asyncio
             else:
                 await attempt.arun(dice.uniform(0.0, 0.05) if dice.random() < 0.1 else None)
 
-    with ThreadPoolExecutor(len(subjects)) as threads, redis.Redis(**connection) as sync_client:
-        async with redis.asyncio.Redis(**connection) as async_client:
+    while True:
+        try:  # a synchronous cluster client connects in its constructor
+            sync_client = await asyncio.to_thread(new_client, redis, **route)
+            break
+        except (*ERRORS, OSError):
+            await asyncio.sleep(CHECK_INTERVAL)
+    with ThreadPoolExecutor(len(subjects)) as threads, sync_client:
+        async with contextlib.aclosing(new_client(redis.asyncio, **route)) as async_client:
             await asyncio.gather(*itertools.starmap(repeat, enumerate(subjects)))

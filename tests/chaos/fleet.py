@@ -16,17 +16,26 @@ from typing import Any
 
 from support.programs import environment
 
+from chaos.releases import CURRENT, Version
+
 TESTS = Path(__file__).resolve().parent.parent
 END_WITHIN = 12.0  # seconds from the end of its input to a worker's own
 
 
-def start(module: str, argument: str, output: int, errors: Path) -> subprocess.Popen[bytes]:
+def start(
+    module: str, argument: str, output: int, errors: Path, version: Version = CURRENT
+) -> subprocess.Popen[bytes]:
     """Starts `python -m chaos.module argument`; what it says on stderr goes to a file."""
-    paths = os.pathsep.join((str(TESTS), environment()["PYTHONPATH"]))
+    paths = os.pathsep.join((str(TESTS), environment()["PYTHONPATH"]))  # the working directory precedes these
     command = [sys.executable, "-m", f"chaos.{module}", argument]
     with open(errors, "ab") as said:
         return subprocess.Popen(
-            command, env=environment(PYTHONPATH=paths), stdin=subprocess.PIPE, stdout=output, stderr=said
+            command,
+            cwd=version.folder if version.commit else None,
+            env=environment(PYTHONPATH=paths),
+            stdin=subprocess.PIPE,
+            stdout=output,
+            stderr=said,
         )
 
 
@@ -37,7 +46,8 @@ def has_uvloop() -> bool:
 class Worker:
     """A worker and those that are started in its place."""
 
-    def __init__(self, index: int, directory: Path, settings: dict[str, Any]) -> None:
+    def __init__(self, index: int, directory: Path, settings: dict[str, Any], version: Version) -> None:
+        self._version = version
         self._index = index
         self._directory = directory
         self._settings = settings
@@ -59,7 +69,8 @@ class Worker:
         log = self._directory / f"worker-{self.name}.log"
         loop = "uvloop" if self._index % 2 and has_uvloop() else "asyncio"
         settings = {**self._settings, "name": self.name, "log": str(log), "loop": loop}
-        return start("worker", json.dumps(settings), subprocess.DEVNULL, self._errors)
+        settings["release"] = str(self._version.folder) if self._version.commit else ""
+        return start("worker", json.dumps(settings), subprocess.DEVNULL, self._errors, self._version)
 
     @property
     def _errors(self) -> Path:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 from collections import Counter
 
 from support.looped import reset
@@ -35,23 +36,32 @@ class _Link:
 
 
 class ChaosProxy:
-    """Listens at `port` and connects to (target_host, target_port), between `start` and `stop`."""
+    """Listens at `ports[target]` for each target port, between `start` and `stop`. A fault affects all of them."""
 
-    def __init__(self, target_host: str, target_port: int) -> None:
-        self._target = (target_host, target_port)
+    def __init__(self, target_host: str, *target_ports: int) -> None:
+        self._host, self._targets = target_host, target_ports
+        self._listeners: list[asyncio.Server] = []
         self._links: set[_Link] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         self._dead: Counter[str] = Counter()  # faults that swallow what goes up or down
         self._delays: list[float] = []
         self._logins: list[float] = []  # likewise, of the first answer on a connection
-        self.port = 0
+        self.ports: dict[int, int] = {}
+
+    @property
+    def port(self) -> int:
+        """The port for the first target."""
+        return self.ports[self._targets[0]]
 
     async def start(self) -> None:
-        self._listener = await asyncio.start_server(self._serve, HOST, 0)
-        self.port = self._listener.sockets[0].getsockname()[1]
+        for target in self._targets:
+            listener = await asyncio.start_server(functools.partial(self._serve, target), HOST, 0)
+            self._listeners.append(listener)
+            self.ports[target] = listener.sockets[0].getsockname()[1]
 
     async def stop(self) -> None:
-        self._listener.close()
+        for listener in self._listeners:
+            listener.close()
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -100,21 +110,21 @@ class ChaosProxy:
 
     # ---- traffic ----
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve(self, target: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._tasks.add(task)
         try:
-            await self._forward(reader, writer)
+            await self._forward(target, reader, writer)
         except asyncio.CancelledError:
             pass  # the run is over
         finally:
             self._tasks.discard(task)
             writer.close()
 
-    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _forward(self, target: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            from_server, to_server = await asyncio.open_connection(*self._target)
+            from_server, to_server = await asyncio.open_connection(self._host, target)
         except OSError:
             reset(writer)
             return

@@ -19,16 +19,16 @@ from pathlib import Path
 from typing import Any
 
 import redis.asyncio
-from redis.exceptions import RedisError
+from redis.exceptions import RedisClusterException, RedisError
 
-from aioredlock_c import LockNotOwnedError, Redisson, label_locks
+from aioredlock_c import LockNotOwnedError, Redisson, _core, label_locks
 from chaos.cheats import LOCKS
+from chaos.clients import HOST, new_client
 from chaos.clock import now, watch_loop
 from chaos.family import use_family
 from chaos.records import Log
 from chaos.register import Visit
 
-HOST = "chaos.invalid"  # known to this process alone: 127.0.0.1
 TTLS = {"safe": (1.0, 1.0, 1.5, 2.0, 3.0), "unsafe": (1.0, 1.0, 1.2, 1.5)}
 BLOCKING_TTL = 1.5  # seconds: a body with a longer one does not stop its loop
 PATIENCE = 2.0  # seconds that a task waits for a lock
@@ -41,14 +41,15 @@ class Settings:
     name: str
     plan: str
     seed: int
-    port: int
+    route: dict[str, Any]  # arguments of new_client()
     tasks: int
     keys: int
     loop: str
     register: str
     log: str
     cheat: str
-    family: bool = False  # also run family.py
+    family: list[str]  # the subjects of family.py
+    release: str  # the folder of an earlier release that must have been imported, if any
 
 
 @dataclass
@@ -97,17 +98,15 @@ class Worker:
         loop.set_exception_handler(report)
         threading.Thread(target=self._listen, args=(loop,), daemon=True).start()
         settings = self._settings
-        connection = {
-            "host": HOST,
-            "port": settings.port,
-            "socket_timeout": 1.0,
-            "socket_connect_timeout": 1.0,
-        }
-        client = redis.asyncio.Redis(**connection)
+        client = new_client(redis.asyncio, **settings.route)
         jobs = [self._task(client, i) for i in range(settings.tasks)]
         if settings.family:
             directory = Path(settings.log).parent
-            jobs.append(use_family(settings.name, settings.seed, directory, self._finishing, **connection))
+            jobs.append(
+                use_family(
+                    settings.name, settings.seed, settings.family, directory, self._finishing, settings.route
+                )
+            )
         watching = asyncio.ensure_future(watch_loop(self._stood_still))
         try:
             await asyncio.gather(*jobs)
@@ -144,7 +143,7 @@ class Worker:
             count += 1
             try:
                 await self._one(client, dice, visit, f"{self._settings.name}/{number}-{count}")
-            except (RedisError, OSError) as error:
+            except (RedisError, RedisClusterException, OSError) as error:
                 if isinstance(error, LockNotOwnedError):
                     continue  # told at the release
                 await asyncio.sleep(dice.uniform(0.02, 0.1))
@@ -233,6 +232,7 @@ class Worker:
 
 def main(text: str) -> None:
     settings = Settings(**json.loads(text))
+    assert _core.__file__.startswith(settings.release), _core.__file__
     label_locks(settings.name)  # whose entries are left in a queue?
 
     async def work() -> None:

@@ -4,7 +4,10 @@ import json
 
 import pytest
 from chaos.claims import LEASE, SUBJECTS, judge_claims, judge_coverage, read_claims
+from chaos.controller import Setup, subjects_of
+from chaos.plan import WORKERS
 from chaos.records import Done
+from chaos.releases import CURRENT, Version, built_releases
 
 
 def claims(*holds):
@@ -65,3 +68,21 @@ def test_only_a_recent_empty_restart_excuses_an_overlap(kind, at, excused):
 
 def test_every_subject_must_be_held():
     assert len(judge_coverage(claims(("lock", "a", 1, {"valid": 2})))) == len(SUBJECTS) - 1
+
+
+def test_a_release_must_hold_the_subjects_that_it_has():
+    assert subjects_of(Version("4da7380")) == subjects_of(CURRENT) == SUBJECTS
+    subjects = subjects_of(Version("6e18bed"))
+    assert {subject.export for subject in subjects} == {"Lock", "Semaphore"}
+    assert len(judge_coverage(claims(("lock", "a", 1, {"valid": 2})), subjects)) == len(subjects) - 1
+
+
+def test_each_version_runs_on_both_event_loops():
+    setup = Setup(1, "safe", 1.0, "redis", versions=(CURRENT, Version("6e18bed"), Version("4da7380")))
+    assert len({(setup.version_of(worker), worker % 2) for worker in range(WORKERS)}) == WORKERS
+
+
+def test_a_release_outside_the_history_is_skipped(capsys):
+    with built_releases(["0" * 40]) as releases:
+        assert releases == []
+    assert "was skipped" in capsys.readouterr().out
