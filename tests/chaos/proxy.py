@@ -11,6 +11,8 @@ from support.looped import reset
 
 HOST = "127.0.0.1"
 LATE = 2.0  # seconds within which what is delayed still reaches the server after its connection has ended
+# Cluster clients reconnect often in an outage. An overloaded proxy that accepts them all runs out of descriptors.
+BACKLOG = 8
 
 
 class _Link:
@@ -55,7 +57,9 @@ class ChaosProxy:
 
     async def start(self) -> None:
         for target in self._targets:
-            listener = await asyncio.start_server(functools.partial(self._serve, target), HOST, 0)
+            listener = await asyncio.start_server(
+                functools.partial(self._serve, target), HOST, 0, backlog=BACKLOG
+            )
             self._listeners.append(listener)
             self.ports[target] = listener.sockets[0].getsockname()[1]
 
