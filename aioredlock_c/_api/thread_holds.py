@@ -9,6 +9,7 @@ from typing import TypeAlias
 from .._compat.frames import Scope
 from .._primitives.hold import KeyHold
 from .._primitives.owners import calling_thread
+from .._primitives.protocols import CallerRef
 from . import ownership
 
 Local: TypeAlias = threading.local | SimpleNamespace  # `lock.local`, which the application may replace
@@ -67,14 +68,16 @@ class ThreadHolds:
         elif (elsewhere := self._blocks.get(hold)) and elsewhere.get("_arl_hold") is hold:
             elsewhere.update(token=None, _arl_hold=None)
 
-    def ended_by_exit(self, local: Local, scope: Scope) -> KeyHold | None:
+    def ended_by_exit(self, local: Local, scope: Scope, caller: CallerRef) -> KeyHold | None:
         """Return the hold that an exit of the calling thread ends, if it matches any."""
-        holds = [hold for hold in self._all(local) if not hold.exiting]
-        return ownership.ended_by_exit(holds, scope, (calling_thread().ref,))
+        holds = self._all(local)
+        if len(holds) == 1 and (hold := holds[0]).in_block and hold.caller is caller and not hold.exiting:
+            return hold  # the usual case needs no ranking
+        return ownership.ended_by_exit([hold for hold in holds if not hold.exiting], scope, (caller,))
 
-    def begin_exit(self, local: Local, hold: KeyHold) -> None:
+    def begin_exit(self, local: Local, hold: KeyHold, caller: CallerRef) -> None:
         """Make the result of `ended_by_exit` the calling thread's. An overridden `release()` may read its token."""
-        hold.exiting, hold.caller = True, calling_thread().ref
+        hold.exiting, hold.caller = True, caller
         has_moved = hold.in_block and self._blocks.get(hold) is not _attributes(local)
         if has_moved and hold.open and getattr(local, "token", None) is None:
             self.hide(local, hold)

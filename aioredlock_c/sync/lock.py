@@ -551,7 +551,7 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         try:
             if on_io_thread():  # the garbage collector is closing a generator, and this thread cannot wait
                 self._arl_recover_release(progress)
-            elif progress.block is not None and self._arl_hold.acquired and self._arl_hold is not hold:
+            elif progress.block is not None and (seen := self._arl_hold) is not hold and seen.acquired:
                 self._arl_holds.hide(self.local, hold)
                 release_hold(hold)  # release() would find a successor's
             elif self._arl_replaces("release"):
@@ -565,11 +565,12 @@ class Lock(RedisPyInterface, SignalGuard, RedisPyLock):
         self._arl_end_exit(progress)
 
     def _arl_begin_exit(self, progress: _Progress, scope: Scope) -> KeyHold:
-        block = self._arl_holds.ended_by_exit(self.local, scope)
+        caller = calling_thread().ref
+        block = self._arl_holds.ended_by_exit(self.local, scope, caller)
         hold = block or self._arl_hold
         progress.hold, progress.block = hold, block
         if block is not None:
-            self._arl_holds.begin_exit(self.local, block)
+            self._arl_holds.begin_exit(self.local, block, caller)
         return hold
 
     def _arl_end_exit(self, progress: _Progress) -> None:
