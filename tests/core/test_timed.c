@@ -176,6 +176,24 @@ static void a_last_attempt_has_a_time_limit(void **state)
     world_close(&world);
 }
 
+/* Behind a foreign value the waiters poll. A poll that began with JOIN would find a free key without taking it. */
+static void a_poll_after_a_last_attempt_begins_with_a_try(void **state)
+{
+    (void)state;
+    want = world_want();
+    want.renewed = false;
+    world_open(&world, LISTENER);
+    world_acquire(&world, &want, "A");
+    world_answer(&world, 0);
+    world_answer(&world, -1);
+    want.limit = ARL_ONCE;
+    world_acquire(&world, &want, "B");
+    world_answer(&world, 0);
+    world_expect(&world,
+                 "0 TRY t1 10000; 0 JOIN t1 10000 whole; 0 TRY t2 10000; 0 B gave up; 0 JOIN t2 10000");
+    world_close(&world);
+}
+
 static void a_hand_off_goes_through_the_server(void **state)
 {
     (void)state;
@@ -291,6 +309,7 @@ int main(void)
         cmocka_unit_test(an_addition_replaces_an_unwritten_renewal),
         cmocka_unit_test(single_attempts_share_a_check_written_after_them),
         cmocka_unit_test(a_last_attempt_has_a_time_limit),
+        cmocka_unit_test(a_poll_after_a_last_attempt_begins_with_a_try),
         cmocka_unit_test(a_hand_off_goes_through_the_server),
         cmocka_unit_test(the_queue_is_served_if_the_successor_is_cancelled),
         cmocka_unit_test(a_lapsed_hold_is_released_on_request),
