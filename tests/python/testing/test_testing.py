@@ -276,7 +276,7 @@ def test_nothing_is_left(run: Run) -> None:
         with pytest.raises(redis.exceptions.ConnectionError):
             await waiting
         await iterations(5)
-        assert _core._sessions() == before
+        assert set(_core._sessions()) <= set(before)  # those of earlier tests may have closed
         assert asyncio.all_tasks() == {asyncio.current_task()}
         with pytest.raises(TypeError, match="AsyncMock"):
             Redisson(client, key="x")
