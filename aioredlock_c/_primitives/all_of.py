@@ -62,9 +62,8 @@ async def _take_free(mutexes: Sequence[Mutex], holds: list[InnerHold], size: int
     while batch := await steps.try_each(mutexes[len(holds) : len(holds) + size]):
         for index, hold in enumerate(batch):
             if not hold.acquired:
-                steps.release(
-                    batch[index:]
-                )  # to keep a later key while waiting for an earlier one could deadlock
+                # To keep a later key while waiting for an earlier one could deadlock.
+                steps.release(batch[index:])
                 return size
             holds.append(hold)
         size *= 2

@@ -6,8 +6,7 @@ from .._compat.clock import lease_time
 from .._options import WaitLimit, WaitPolicy, wait_policy
 from .._session.session import moments, was_closed_since
 from .._transport.clients import Client
-from .._transport.errors import CLOSED
-from .._transport.redis_py import errors_of
+from .._transport.redis_py import closed_error
 
 MIN_WAIT = 0.001  # seconds; no time at all would mean one attempt, with the client's whole reply timeout
 MIN_REPLY_TIME = 1.0  # seconds that a reply may take even if the timeout ends sooner
@@ -23,7 +22,7 @@ class Deadline:
     def ensure_open(self, client: Client, name: str) -> None:
         """Raise the client's ConnectionError after `aclose()`. Between two steps, the engine cannot end the wait."""
         if was_closed_since(client, self._began):
-            raise errors_of(type(client)).ConnectionError(f"lock {name!r}: {CLOSED}")
+            raise closed_error(client, f"lock {name!r}")
 
     def time_left(self) -> float:
         """Return the seconds until the wait ends; zero or less for a single attempt."""

@@ -34,6 +34,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
 from .addresses import AddressChooser, is_host_name
+from .errors import CLOSED
 
 LIBRARIES = frozenset({"redis", "valkey", "aioredis"})
 
@@ -79,6 +80,12 @@ COMMAND_METHODS = ("evalsha", "execute_command", LOW_LEVEL_EXECUTE)
 
 # The option of `execute_command` with which the libraries fetch binary replies, as for DUMP.
 RAW_REPLY: Mapping[str, object] = {"NEVER_DECODE": True}
+
+
+def closed_error(client: object, subject: str) -> Exception:
+    """Return the client's error for a call that `aclose()` has ended. `subject` is, for example, "lock 'name'"."""
+    error: Exception = errors_of(type(client)).ConnectionError(f"{subject}: {CLOSED}")
+    return error
 
 
 def pool_or_client(client: object) -> object:
