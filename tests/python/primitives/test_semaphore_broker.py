@@ -7,9 +7,9 @@ import redis.asyncio
 from support.forms import done
 from support.proxied import via
 from support.servers import running_server
-from support.waiting import aeventually
+from support.waiting import aeventually, iterations
 
-from aioredlock_c import Relay, Semaphore, stats, testing
+from aioredlock_c import Relay, Semaphore, aclose, stats, testing
 from aioredlock_c._primitives import board, permit_broker
 
 LIMIT, WAITERS = 12, 60
@@ -208,3 +208,30 @@ def test_a_wrong_password_costs_one_login(run, any_server, limit):
 
     with running_server(any_server.kind) as server:
         run(main, server)
+
+
+@pytest.mark.parametrize("limit", [3, LIMIT])
+def test_aclose_between_two_steps_ends_the_wait(run, any_server, key, limit):
+    """Over a relay, a task resumes some iterations after its reply, and the engine has no wait to end meanwhile."""
+
+    async def main(client):
+        held = await fill(Semaphore(client, key, limit, lease=300))
+        for count in range(12):
+            replied = asyncio.Event()
+
+            async def execute(*command, replied=replied):
+                reply = await client.execute_command(*command)
+                if command[0] == "SET":
+                    replied.set()
+                return reply
+
+            relay = Relay(execute)
+            waiter = asyncio.create_task(Semaphore(relay, key, limit).acquire(10))
+            await replied.wait()
+            await iterations(count)
+            await aclose(relay)
+            with pytest.raises(redis.ConnectionError):
+                await waiter
+        await release(held)
+
+    run(main, any_server)
