@@ -16,13 +16,17 @@ local now = time[1] * 1000 + math.floor(time[2] / 1000)
 -- The counter is a member of the board, so that neither can be deleted without the other.
 local used = math.abs(redis.call('ZSCORE', board, 'used') or 0)
 
+-- Redis 7.2.0 to 7.2.4 would write the number 100000000 as 1e+8.
+local function text(number) return string.format('%.0f', number) end
+
 local function first_between(low, high)
-  return unpack(redis.call('ZRANGEBYSCORE', board, low, high, 'WITHSCORES', 'LIMIT', 0, 1))
+  high = high and text(high) or '+inf'
+  return unpack(redis.call('ZRANGEBYSCORE', board, text(low), high, 'WITHSCORES', 'LIMIT', '0', '1'))
 end
 
 local function never_used()
   while used < limit do
-    if not redis.call('ZSCORE', board, used + 1) then return tostring(used + 1) end
+    if not redis.call('ZSCORE', board, text(used + 1)) then return text(used + 1) end
     used = used + 1
   end
 end
@@ -30,7 +34,7 @@ end
 -- The last range has members only after the server's clock was set back.
 local function unclaimed()
   return first_between(FREE, FREE) or never_used() or first_between(FREE, now)
-    or first_between(now + 2 * MAX_CLAIM_MS, '+inf')
+    or first_between(now + 2 * MAX_CLAIM_MS)
 end
 """
 
@@ -41,7 +45,7 @@ UPDATE_BOARD = Script(
     + """
 local me, my_channel, my_claim_ms, claims = ARGV[2], ARGV[3], ARGV[4], ARGV[5]
 local queued, extra, cluster = tonumber(ARGV[6]), tonumber(ARGV[7]), ARGV[8] == '1'
-local KEY_TTL_MS, ALIVE_MS, MAX_STEPS, POLLS = 10000, 5000, 5000, '-'
+local KEY_TTL_MS, ALIVE_MS, MAX_STEPS, POLLS = '10000', 5000, 5000, '-'
 local BELL_TOKEN = '00000000-0000-8fff-8000-000000000000'
 local PUBLISH, NUMSUB = 'PUBLISH', 'NUMSUB'
 if cluster then PUBLISH, NUMSUB = 'SPUBLISH', 'SHARDNUMSUB' end
@@ -65,7 +69,7 @@ local function store(id, ...)
 end
 
 for number, ms in string.gmatch(claims, '(%d+):(%S+)') do
-  write('ZADD', board, ms == '0' and FREE or now + ms, number)
+  write('ZADD', board, text(ms == '0' and FREE or now + ms), number)
 end
 
 local mine = {}
@@ -75,7 +79,7 @@ if queued > #mine then
   redis.call('PEXPIRE', line, KEY_TTL_MS)
   store(me, queued - #mine, now + ALIVE_MS, my_claim_ms, my_channel, '')
 elseif redis.call('HDEL', waiters, me) == 1 then
-  redis.call('LREM', line, 1, me)
+  redis.call('LREM', line, '1', me)
 end
 
 -- Each process in the line gets one number per turn.
@@ -87,7 +91,7 @@ for _ = 1, MAX_STEPS do
   local alive = id == me or alive_until > now
     and (channel == POLLS or redis.call('PUBSUB', NUMSUB, channel)[2] > 0)
   if alive and wanted > 0 then
-    write('ZADD', board, now + claim_ms, number)
+    write('ZADD', board, text(now + claim_ms), number)
     if id == me then
       mine[#mine + 1] = number
     elseif channel == POLLS then
@@ -108,14 +112,14 @@ end
 for _, id in ipairs(satisfied) do write('RPUSH', line, id) end
 
 while number and #mine < queued + extra do
-  write('ZADD', board, now + my_claim_ms, number)
+  write('ZADD', board, text(now + my_claim_ms), number)
   mine[#mine + 1] = number
   number = unclaimed()
 end
 
-local _, next_expiry = first_between(now + 1, '+inf')
+local _, next_expiry = first_between(now + 1)
 if next_expiry then
-  if used > 0 then write('ZADD', board, -used, 'used') end
+  if used > 0 then write('ZADD', board, text(-used), 'used') end
   if queued > 0 and not number then redis.call('SET', bell, BELL_TOKEN, 'PX', KEY_TTL_MS) end
 else
   redis.call('DEL', bell, board, line, waiters)

@@ -34,7 +34,7 @@ return results
 # its key, and otherwise 1 followed by some of the remaining readers.
 DRAIN_READERS = Script("""\
 local writer_key, readers_key, uuid = KEYS[1], KEYS[2], ARGV[1]
-local MAX_READERS = 100
+local MAX_READERS = '100'
 if string.sub(redis.call('GET', writer_key) or '', 1, #uuid) ~= uuid then return {0} end
 for i = 2, #ARGV do redis.call('SREM', readers_key, ARGV[i]) end
 local results = redis.call('SRANDMEMBER', readers_key, MAX_READERS)

@@ -21,7 +21,7 @@ CAN_QUEUE = (
 -- KEYS[2] and KEYS[3], a lock and its queue, are only declared, so that the server checks access to them.
 local scratch_key = KEYS[1]
 local channel, numsub, publish = ARGV[1], ARGV[2], ARGV[3]
-local ALL_ALLOWED, HEAD, ONCE, ENTRY = 0, 0, 1, 'x'
+local ALL_ALLOWED, HEAD, ONCE, ENTRY = 0, '0', '1', 'x'
 
 local first_error
 local function try(...)
