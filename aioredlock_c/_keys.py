@@ -15,6 +15,9 @@ TURN = "turn"  # the lock that orders its waiters
 READERS = "readers"  # the set of reader IDs; the lock of one reader is "<that key>:<ID>"
 # The roles of a large semaphore's keys, in the order of its scripts' KEYS. "-<limit>" follows each.
 BOARD_ROLES = ("bell", "board", "line", "waiters")
+# Of `protect_locks`, one for each primary. They never get a client's prefix.
+TERM_KEY = b"arl-term:v2"
+LEGACY_TERM_KEY = b"arl-term"  # of version 0.3, whose processes would overwrite any other format
 
 _HASH_TAG = re.compile(r"[^{]*\{[^}]+\}")
 
@@ -48,3 +51,24 @@ def related_key(name: str, role: str, cluster: bool) -> str | None:
     if not cluster or _HASH_TAG.match(name):
         return f"{name}:arl-{role}"
     return None if "}" in name else f"{{{name}}}:arl.{role}"
+
+
+def cluster_term_key(number: int) -> bytes:
+    """Return a candidate for the term key of a cluster node. Each node uses the first one that it serves."""
+    return b"%s:{%d}" % (TERM_KEY, number)
+
+
+def legacy_cluster_term_key(number: int) -> bytes:
+    """Like `cluster_term_key`, for version 0.3."""
+    return b"%s:%d" % (LEGACY_TERM_KEY, number)
+
+
+def tagged_term_key(name: str) -> bytes:
+    """Return a term key in a lock's slot, for a node that serves none of the candidates."""
+    tagged = queue_key(name, cluster=True).removesuffix(":arl-queue")
+    return b"%s:%s" % (TERM_KEY, tagged.encode("utf-8", "surrogateescape"))
+
+
+def settings_key(term_key: bytes) -> bytes:
+    """Return the key with the latest arguments of `protect_locks`. It is in the term key's slot."""
+    return term_key + b":settings"

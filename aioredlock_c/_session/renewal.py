@@ -13,15 +13,15 @@ from typing import NamedTuple
 from .._background.loop import BackgroundLoop
 from .._compat import clock
 from .._compat.event_loop import jitter, timeout
-from .._core import Session, _scripts
+from .._core import Session
 from .._log import log
 from .._transport.base import Route
 from .._transport.resp import ErrorReply, Link, pipeline
 from .connector import Connector
+from .term_key import term_command
 
-TERM_SCRIPT, _ = _scripts()["TERM"]
 REPLY_TIMEOUT = 1.0  # seconds; also the delay before a concurrent connection attempt
-WAIT_TIMEOUT = 0.5  # seconds for replicas to acknowledge renewals
+MIN_WAIT_TIMEOUT = 0.5  # seconds for replicas to acknowledge renewals
 MAX_RETRY_DELAY = 0.05  # seconds after a failure
 BLOCKED_THRESHOLD = 0.1  # seconds; a loop that takes longer to run a callback is reported as blocked
 
@@ -132,9 +132,9 @@ async def _renew_overdue(session: Session, link: Link) -> None:
     try:
         renewals = [lease.renew_command() for lease in unreported]
         checks = {lease: check for lease in unreported if (check := preconditions.get(lease.value))}
-        replies = await pipeline(
-            link, [*checks.values(), *renewals, *_barrier_commands(session)], REPLY_TIMEOUT
-        )
+        extra_wait = max(session._wait_timeout() - MIN_WAIT_TIMEOUT, 0)  # the engine has found replicas slow
+        commands = [*checks.values(), *renewals, *_barrier_commands(session, MIN_WAIT_TIMEOUT + extra_wait)]
+        replies = await pipeline(link, commands, REPLY_TIMEOUT + extra_wait)
         failed = {lease for lease, reply in zip(checks, replies, strict=False) if reply == [0]}
         del replies[: len(checks)]
         barrier = _barrier_replies(replies[len(renewals) :])
@@ -161,11 +161,11 @@ async def _renew_overdue(session: Session, link: Link) -> None:
         raise ConnectionError("the server has not confirmed that it is the primary")
 
 
-def _barrier_commands(session: Session) -> list[Sequence[object]]:
+def _barrier_commands(session: Session, wait_timeout: float) -> list[Sequence[object]]:
     if not session.term_key:
         return []
-    wait = "WAIT", session._replicas, round(WAIT_TIMEOUT * 1000)
-    term = "EVAL", TERM_SCRIPT, 1, session.term_key, session._replicas
+    wait = "WAIT", session._replicas, round(wait_timeout * 1000)
+    term = term_command(session.term_key, session._replicas)
     return [wait, term] if session._replicas else [term]
 
 

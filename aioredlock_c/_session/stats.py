@@ -13,6 +13,7 @@ from .._compat.event_loop import running_loop
 from .._core import Session, _fork_generation, _sessions
 from .._transport.detect import effective_client, is_blocking, pools_of
 from .._transport.redis_py import pool_or_client
+from .protection import is_protected
 
 
 class LockStats(TypedDict):
@@ -35,6 +36,7 @@ class LockStats(TypedDict):
     bytes_in: int
     bytes_out: int
     renewed_elsewhere: int
+    protected: int
 
 
 _GAUGES = ("waiting_now", "queued_now", "held_now")
@@ -140,6 +142,7 @@ def stats(redis: object) -> LockStats:
     - `waiting_now`: pending acquisitions.
     - `queued_now`: keys for which this process is in the server-side queue.
     - `held_now`: locks and permits that are held.
+    - `protected`: 1 if `protect_locks()` applies to the client's locks, otherwise 0.
 
     In `acquired`, `released`, `given_up`, `lost`, `waiting_now` and `held_now`, each `acquire()` call or `with` block
     counts once, however many keys it needs. The exception is a semaphore with up to 8 permits, whose waits count once
@@ -167,6 +170,7 @@ def stats(redis: object) -> LockStats:
         counted_here = tally.pool is own_pool and loop in (None, tally.loop)
         if counted_here and tally.generation == _fork_generation() and (gauge := tally.gauge):
             total[gauge] += 1
+    total["protected"] = int(is_protected(redis))
     return cast(LockStats, _Stats(total, renewed_elsewhere=total["standby_renewals"]))
 
 

@@ -1,18 +1,28 @@
-"""Choose the key in which a protected server records since when it has been the primary."""
+"""Choose the key in which a protected server records its term: since when it has been the primary."""
 
 from __future__ import annotations
 
-from .._keys import queue_key
+import asyncio
+from collections.abc import Iterable
+
+from .._core import _scripts
+from .._keys import LEGACY_TERM_KEY, TERM_KEY, cluster_term_key, tagged_term_key
+from .._log import log
 from .._transport.base import Route
-from .._transport.resp import ErrorReply, Link, pipeline
+from .._transport.resp import Address, ErrorReply, Link, pipeline
 from .shards import require_one_shard
 
-TERM_KEY = b"arl-term"
 _CANDIDATE_BATCHES = (range(16), range(16, 128), range(128, 1024))
 
 
+def term_command(term_key: bytes, replicas: int) -> tuple[object, ...]:
+    """Return the engine's TERM, for a connection that the engine does not use."""
+    script, _ = _scripts()["LEGACY_TERM" if term_key == LEGACY_TERM_KEY else "TERM"]
+    return "EVAL", script, 1, term_key, replicas
+
+
 async def find_term_key(link: Link, route: Route, name: str) -> bytes:
-    """Return the term key for a new connection: on a cluster, the first `arl-term:N` that the node serves.
+    """Return the term key for a new connection: on a cluster, the first of the numbered keys that the node serves.
 
     The node itself is asked, because the client's slot map may be outdated.
 
@@ -24,23 +34,47 @@ async def find_term_key(link: Link, route: Route, name: str) -> bytes:
     Raises:
         Exception: The client library's error, if the connection fails or leads to several shards.
     """
-    term_key = await _choose(link, route, name)
+    term_key = await (_choose_on_cluster(link, route, name) if route.is_cluster else _choose(link, route))
     await require_one_shard(link, route, term_key)
     return term_key
 
 
-async def _choose(link: Link, route: Route, name: str) -> bytes:
-    if not route.is_cluster:
-        return TERM_KEY
+async def begin_terms(route: Route, primaries: Iterable[Address], name: str, replicas: int) -> None:
+    """Begin the terms of a cluster's other primaries, so that their grace periods do not follow one another."""
+
+    async def begin(host: str, port: int) -> None:
+        try:
+            link = await route.connect(**route.login, host=host, port=port)
+            try:
+                term_key = await _choose_on_cluster(link, route, name)
+                await pipeline(link, [term_command(term_key, replicas)], route.reply_timeout)
+            finally:
+                link.transport.abort()
+        except Exception as error:  # the first lock on that node begins its term, or reports the error
+            log.debug("could not begin the grace period of %s:%d: %s", host, port, route.redact(repr(error)))
+
+    await asyncio.gather(*(begin(*address) for address in primaries))
+
+
+async def _choose(link: Link, route: Route) -> bytes:
+    """Version 0.3 needed only its own key on a standalone server, so a user may have no permission for ours."""
+    current, legacy = await _errors_of(link, route, [TERM_KEY, LEGACY_TERM_KEY])
+    return LEGACY_TERM_KEY if current.startswith("NOPERM") and not legacy else TERM_KEY
+
+
+async def _choose_on_cluster(link: Link, route: Route, name: str) -> bytes:
     for numbers in _CANDIDATE_BATCHES:
-        keys = [b"%s:%d" % (TERM_KEY, number) for number in numbers]
-        replies = await pipeline(link, [("PTTL", key) for key in keys], route.reply_timeout)
-        for key, reply in zip(keys, replies, strict=True):
-            if isinstance(reply, Exception):
-                raise route.no_reply_error("PTTL", type(reply))
+        keys = [cluster_term_key(number) for number in numbers]
+        for key, error in zip(keys, await _errors_of(link, route, keys), strict=True):
             # The first lock reports other errors, such as a missing permission.
-            if not (isinstance(reply, ErrorReply) and reply.startswith(("MOVED", "ASK", "CLUSTERDOWN"))):
+            if not error.startswith(("MOVED", "ASK", "CLUSTERDOWN")):
                 return key
-    # The node has very few slots. Use that of the lock, through its hash tag.
-    tagged = queue_key(route.probe(name)[0], cluster=True).removesuffix(":arl-queue")
-    return b"%s:%s" % (TERM_KEY, tagged.encode("utf-8", "surrogateescape"))
+    return tagged_term_key(route.probe(name)[0])  # the node has very few slots
+
+
+async def _errors_of(link: Link, route: Route, keys: list[bytes]) -> list[str]:
+    """Return the server's error for each key, or "" if it can be read."""
+    replies = await pipeline(link, [("PTTL", key) for key in keys], route.reply_timeout)
+    if isinstance(replies[-1], Exception):
+        raise route.no_reply_error("PTTL", type(replies[-1]))
+    return [route.redact(reply) if isinstance(reply, ErrorReply) else "" for reply in replies]

@@ -17,6 +17,11 @@ const struct arl_verdict *arl_verdict(const struct arl_engine *engine)
     return &engine->barrier.verdict;
 }
 
+arl_ns arl_wait_timeout(const struct arl_engine *engine)
+{
+    return arl_engine_wait_timeout(engine);
+}
+
 /* ---- writing ---- */
 
 struct arl_request *arl_barrier_next(struct arl_engine *engine, struct arl_request *next)
@@ -64,16 +69,21 @@ void arl_barrier_sent(struct arl_engine *engine, struct arl_request *request, ar
 
 static bool is_positive(enum arl_verb verb, int64_t value)
 {
-    if (arl_kinds[verb].class == ARL_CLASS_OWED)
-        return false;
     return verb == ARL_JOIN || verb == ARL_STAY ? value == 0 : value > 0;
+}
+
+static bool serves_waiters(const struct arl_token *token)
+{
+    return token->state != ARL_TOKEN_HELD && token->state != ARL_TOKEN_LEFT;
 }
 
 bool arl_barrier_intercept(struct arl_engine *engine, struct arl_request *request, int64_t value, arl_ns now)
 {
-    if (!is_positive((enum arl_verb)request->verb, value))
+    if (arl_kinds[request->verb].class == ARL_CLASS_OWED)
         return false;
     struct arl_token *token = ARL_OF(request, struct arl_token, main);
+    if (!is_positive((enum arl_verb)request->verb, value) && (request->redirected || !serves_waiters(token)))
+        return false;
     if (request->redirected) { /* rule P5: the barrier says nothing about another server */
         const struct arl_verdict verdict = {.rejection = ARL_REDIRECTED, .request = request->number};
         arl_command_rejected(engine, token, &verdict, now);
@@ -92,7 +102,7 @@ arl_ns arl_barrier_valid_from(const struct arl_engine *engine, const struct arl_
     return now - arl_ns_min(replies->term_ms, MAX_TERM_MS) * SERVER_MS;
 }
 
-/* Does the token's deferred reply count? */
+/* Does the token's positive reply count? */
 static bool counts(const struct arl_engine *engine, const struct arl_token *token, arl_ns valid_from)
 {
     arl_ns sent_at = token->main.sent_at;
@@ -109,7 +119,7 @@ static bool is_permanent(enum arl_outcome outcome)
     return outcome == ARL_LASTS || outcome == ARL_UNSURE;
 }
 
-/* Why replies of this batch do not count, for those that do not. */
+/* Why replies of this batch do not count, for those that do not. ARL_OUTDATED: the server grants locks now. */
 static struct arl_verdict explain(const struct arl_barrier *barrier, enum arl_outcome term_outcome,
                                   arl_ns valid_from, arl_ns now)
 {
@@ -131,25 +141,54 @@ static struct arl_verdict explain(const struct arl_barrier *barrier, enum arl_ou
     return verdict;
 }
 
+/* While the server grants no locks, K is taken by the first waiter's token, which looks like a holder's. */
+static void confirm_refusals(struct arl_barrier *barrier, struct arl_waitq *queue,
+                             const struct arl_verdict *verdict)
+{
+    queue->unconfirmed = verdict->rejection != ARL_OUTDATED;
+    if (queue->unconfirmed) {
+        queue->error = verdict->request;
+        barrier->verdict = *verdict;
+    }
+}
+
+/* A retry writes again, so replicas that need longer than one WAIT would never catch up. Repeating the WAIT does not
+ * help, because Redis 6.2 and 7.0 then wait for all writes since. Only a batch that has written shows that they are
+ * fast again. No lease could be kept with a delay above half of `grace`. */
+static void adapt_wait_timeout(struct arl_engine *engine, bool replicas_respond, bool has_written)
+{
+    struct arl_barrier *barrier = &engine->barrier;
+    arl_ns needed = arl_ns_min(2 * barrier->wait_took, arl_ns_min(barrier->grace / 2, ARL_MAX_WAIT_TIMEOUT));
+    arl_ns extra = needed - arl_engine_usual_wait_timeout(engine);
+    barrier->extra_wait = replicas_respond ? arl_ns_max(extra, has_written ? 0 : barrier->extra_wait) : 0;
+}
+
 static void settle_batch(struct arl_engine *engine, enum arl_outcome outcome, int64_t term_ms, arl_ns now)
 {
     struct arl_barrier *barrier = &engine->barrier;
     const struct arl_barrier_replies replies = {barrier->acknowledged,
                                                 outcome == ARL_ANSWERED ? term_ms : -1};
     arl_ns valid_from = arl_barrier_valid_from(engine, &replies, now);
+    const struct arl_verdict verdict = explain(barrier, outcome, valid_from, now);
+    bool has_written = false;
     struct arl_request *request;
     barrier->stage = ARL_BARRIER_IDLE;
     barrier->acknowledged = 0;
     while ((request = arl_outbox_take_deferred(&engine->outbox)) != NULL) {
         struct arl_token *token = ARL_OF(request, struct arl_token, main);
-        if (counts(engine, token, valid_from)) {
-            barrier->verdict.accepted |= token->state != ARL_TOKEN_LEFT;
+        bool positive = is_positive((enum arl_verb)request->verb, token->deferred_reply);
+        has_written |= positive;
+        if (serves_waiters(token))
+            confirm_refusals(barrier, token->queue, &verdict);
+        if (!positive || counts(engine, token, valid_from)) {
+            barrier->verdict.accepted |= positive && token->state != ARL_TOKEN_LEFT;
             arl_command_answered(engine, request, ARL_ANSWERED, token->deferred_reply, now);
         } else {
-            barrier->verdict = explain(barrier, outcome, valid_from, now);
-            arl_command_rejected(engine, token, &barrier->verdict, now);
+            barrier->verdict = verdict;
+            arl_command_rejected(engine, token, &verdict, now);
         }
     }
+    adapt_wait_timeout(engine, replies.term_ms >= 0, has_written);
 }
 
 void arl_barrier_answered(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
@@ -161,6 +200,7 @@ void arl_barrier_answered(struct arl_engine *engine, struct arl_request *request
         arl_engine_reset(engine);
     if (request == &barrier->wait) {
         barrier->wait_outcome = outcome;
+        barrier->wait_took = now - request->sent_at;
         barrier->acknowledged = outcome == ARL_ANSWERED ? value : 0;
     } else if (outcome == ARL_NO_SCRIPT) {
         arl_outbox_unknown_script(&engine->outbox, request);

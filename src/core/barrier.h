@@ -1,7 +1,8 @@
 /* barrier.h - failover protection: WAIT and TERM follow each batch of commands, and decide whether the
- * positive replies of that batch count. Used only after arl_protect; docs/failover.rst has the argument.
+ * positive replies of that batch count, and whether its refusals mean that the lock has a holder.
+ * Used only after arl_protect; docs/failover.rst has the argument.
  *
- * A positive reply stays ARL_UNANSWERED until then, so a disconnect or a cancellation needs no special case. */
+ * Such a reply stays ARL_UNANSWERED until then, so a disconnect or a cancellation needs no special case. */
 #ifndef ARL_BARRIER_H
 #define ARL_BARRIER_H
 
@@ -14,7 +15,7 @@ struct arl_request *arl_barrier_next(struct arl_engine *engine, struct arl_reque
 void arl_barrier_sent(struct arl_engine *engine, struct arl_request *request, arl_ns now,
                       struct arl_command *out);
 
-/* Intercepts the reply to a command about a key. False: it is not positive, and counts at once. */
+/* Intercepts the reply to a command about a key. False: it counts at once. */
 bool arl_barrier_intercept(struct arl_engine *engine, struct arl_request *request, int64_t value, arl_ns now);
 
 /* The reply to WAIT or TERM. */

@@ -4,7 +4,8 @@
 
 #include "core/arl.h"
 
-#define RESP_SHA1_LENGTH 40 /* hexadecimal digits of a digest */
+#define RESP_SHA1_LENGTH 40             /* hexadecimal digits of a digest */
+#define RESP_LEGACY_TERM_KEY "arl-term" /* TERM runs resp_legacy_term on this key */
 
 struct resp_script {
     const char *text; /* what EVAL sends */
@@ -33,7 +34,7 @@ struct resp_verb {
 #define RESP_NO_ANSWER INT64_MIN /* it is asked again: the script ended before it came to the queue */
 
 extern const struct resp_verb resp_verbs[ARL_VERBS];
-extern const struct resp_script resp_replicated_check;
+extern const struct resp_script resp_replicated_check, resp_legacy_term;
 
 /* The script that a command runs, or NULL. */
 static inline const struct resp_script *resp_script_of(const struct arl_command *command)

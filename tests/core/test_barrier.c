@@ -73,14 +73,104 @@ static void a_batch_shares_one_barrier(void **state)
     world_close(&world);
 }
 
-static void a_negative_reply_counts_at_once(void **state)
+static void a_refusal_means_busy_only_if_a_grant_would_count(void **state)
 {
     (void)state;
-    open_world(POLLING, 0);
-    want.limit = ARL_ONCE;
-    world_acquire(&world, &want, "A");
+    static const struct {
+        int64_t acknowledged, term_ms;
+        enum arl_rejection rejection;
+    } rows[] = {
+        {1, OLD_TERM, 0},
+        {1, 5000, ARL_GRACE_PERIOD},
+        {0, OLD_TERM, ARL_TOO_FEW_REPLICAS},
+        {1, -1, ARL_TOO_FEW_REPLICAS},
+    };
+    for (size_t i = 0; i < sizeof(rows) / sizeof(*rows); i++) {
+        open_world(POLLING, 1);
+        want.limit = ARL_ONCE;
+        struct arl_handle *a = world_acquire(&world, &want, "A");
+        answer(0, rows[i].acknowledged, rows[i].term_ms);
+        assert_int_equal(arl_verdict(world.engine)->rejection, rows[i].rejection);
+        assert_int_equal(arl_verdict(world.engine)->request, arl_error(a));
+        world_expect(&world, rows[i].rejection != 0 ? "0 A server error" : "0 A gave up");
+        world_close(&world);
+    }
+}
+
+static void a_queued_waiter_asks_again_before_it_blames_the_grace_period(void **state)
+{
+    (void)state;
+    for (int over = 0; over < 2; over++) {
+        open_world(LISTENER, 1);
+        want.limit = ARL_PATIENCE;
+        want.patience = 2 * ARL_SECOND;
+        world_acquire(&world, &want, "A");
+        answer(0, 1, 0);
+        answer(5000, 1, 0);
+        assert_int_equal(next_command(), ARL_STAY);
+        answer(3000, 1, over ? OLD_TERM : 2000);
+        world_drain(&world);
+        assert_non_null(strstr(world.trace, over ? "A gave up" : "A server error"));
+        world_close(&world);
+    }
+}
+
+static void a_holder_learns_of_its_loss_without_the_barrier(void **state)
+{
+    (void)state;
+    open_world(POLLING, 1);
+    struct arl_handle *a = hold();
+    assert_int_equal(next_command(), ARL_RENEW);
     world_answer(&world, 0);
-    world_expect(&world, "0 TRY t1 10000; 0 TERM 0 whole; 0 A gave up");
+    assert_int_equal(remaining_ms(a), 0);
+    world_close(&world);
+}
+
+/* Answers the next command and a barrier whose WAIT takes `ms`. Returns the timeout (ms) of the next WAIT. */
+static arl_ns answer_slowly(int64_t value, int ms, int64_t acknowledged, int64_t term_ms)
+{
+    assert_int_not_equal(next_command(), ARL_VERBS);
+    world_answer(&world, value);
+    world_run(&world, ms);
+    assert_null(strstr(world.trace, "reset"));
+    world_answer(&world, acknowledged);
+    world_answer(&world, term_ms);
+    world.length = 0;
+    return arl_wait_timeout(world.engine) / ARL_MS;
+}
+
+static void the_timeout_of_wait_follows_slow_replicas(void **state)
+{
+    (void)state;
+    open_world(POLLING, 1);
+    arl_set_client(world.engine, &(struct arl_client){.reply_timeout = 2 * ARL_SECOND});
+    struct arl_handle *a = world_acquire(&world, &want, "A");
+    assert_int_equal(answer_slowly(1, 500, 0, OLD_TERM), 1000);
+    assert_int_equal(answer_slowly(1, 1000, 0, OLD_TERM), 2000);
+    assert_int_equal(answer_slowly(1, 2000, 0, OLD_TERM), 4000);
+    assert_int_equal(answer_slowly(1, 3000, 1, OLD_TERM), 5000); /* longer than the reply timeout */
+    assert_true(arl_confirm(world.engine, a, world.now));
+    assert_int_equal(answer_slowly(1, 0, 1, OLD_TERM), 500);
+    world_close(&world);
+}
+
+static void only_a_write_shows_that_replicas_are_fast_again(void **state)
+{
+    (void)state;
+    open_world(POLLING, 1);
+    world_acquire(&world, &want, "A");
+    assert_int_equal(answer_slowly(1, 500, 0, OLD_TERM), 1000);
+    assert_int_equal(answer_slowly(0, 0, 1, OLD_TERM), 1000);
+    world_close(&world);
+}
+
+static void missing_replicas_do_not_prolong_wait(void **state)
+{
+    (void)state;
+    open_world(POLLING, 1);
+    world_acquire(&world, &want, "A");
+    assert_int_equal(answer_slowly(1, 500, 0, OLD_TERM), 1000);
+    assert_int_equal(answer_slowly(1, 1000, 0, -1), 500);
     world_close(&world);
 }
 
@@ -380,7 +470,12 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_batch_shares_one_barrier),
-        cmocka_unit_test(a_negative_reply_counts_at_once),
+        cmocka_unit_test(a_refusal_means_busy_only_if_a_grant_would_count),
+        cmocka_unit_test(a_queued_waiter_asks_again_before_it_blames_the_grace_period),
+        cmocka_unit_test(a_holder_learns_of_its_loss_without_the_barrier),
+        cmocka_unit_test(the_timeout_of_wait_follows_slow_replicas),
+        cmocka_unit_test(only_a_write_shows_that_replicas_are_fast_again),
+        cmocka_unit_test(missing_replicas_do_not_prolong_wait),
         cmocka_unit_test(hand_offs_and_releases_need_no_barrier),
         cmocka_unit_test(a_rejected_grant_names_its_cause),
         cmocka_unit_test(a_waiter_keeps_the_key_through_the_grace_period),

@@ -7,11 +7,15 @@ import signal
 from support.servers import running_server
 from support.waiting import eventually
 
+from aioredlock_c._session.term_key import term_command
 
-def end_grace_period(server, key="arl-term"):
+
+def end_grace_period(server, key="arl-term:v2"):
     """Record that the server has been the primary for an hour."""
     admin = server.admin()
-    admin.set(key, f"{admin.info('replication')['master_replid']} {(admin.time()[0] - 3600) * 1000}")
+    admin.execute_command(*term_command(key.encode(), min(admin.info("replication")["connected_slaves"], 1)))
+    identity, _, _ = admin.get(key).rpartition(" ")
+    admin.set(key, f"{identity} {(admin.time()[0] - 3600) * 1000}")
 
 
 def await_replicas(primary, count):
