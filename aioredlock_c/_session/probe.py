@@ -12,7 +12,6 @@ from .._log import log, printable
 from .._transport.base import Route
 from .._transport.errors import forbids_scripts
 from .._transport.resp import CAN_RENEW, ErrorReply, Link, pipeline
-from .misconfiguration import find_term_command, on_term_found
 from .shards import has_unreachable_channels
 
 # Tries every command of the queue script on a scratch key. It is one script, so a disconnect leaves nothing behind.
@@ -22,7 +21,7 @@ CAN_QUEUE = (
 -- KEYS[2] and KEYS[3], a lock and its queue, are only declared, so that the server checks access to them.
 local scratch_key = KEYS[1]
 local channel, numsub, publish = ARGV[1], ARGV[2], ARGV[3]
-local ALL_ALLOWED, HEAD, ONCE, ENTRY = 0, '0', '1', 'x'
+local ALL_ALLOWED, HEAD, ONCE, ENTRY = 0, 0, 1, 'x'
 
 local first_error
 local function try(...)
@@ -58,7 +57,7 @@ _PLAIN_CLIENT = (
 )
 
 
-async def can_queue(link: Link, route: Route, name: str, queue: bool, unprotected: object) -> int | None:
+async def can_queue(link: Link, route: Route, name: str, queue: bool) -> int | None:
     """Probe a new connection, and subscribe it to a channel for grants if the server allows the queue.
 
     Args:
@@ -66,7 +65,6 @@ async def can_queue(link: Link, route: Route, name: str, queue: bool, unprotecte
         route: Its transport.
         name: The name of any lock on this server, since ACL permissions may depend on the key.
         queue: Whether to try the queue. If false, only renewal and release are checked.
-        unprotected: The client, if it does not use `protect_locks`, or None. It gets a warning if other clients do.
 
     Returns:
         The channel's number, or NO_CHANNEL. None if trying the queue has made the connection unusable, as with
@@ -84,12 +82,8 @@ async def can_queue(link: Link, route: Route, name: str, queue: bool, unprotecte
             return None
         if not queue:
             log.info(_POLLING, _SEVERAL_SHARDS)
-    commands = _commands(name, channel, route.is_cluster, queue)
-    lookup = [] if unprotected is None else [find_term_command(route, name)]  # here it costs no round trip
-    replies = await pipeline(link, [*commands, *lookup], route.reply_timeout)
+    replies = await pipeline(link, _commands(name, channel, route.is_cluster, queue), route.reply_timeout)
     failure = type(replies[-1]) if isinstance(replies[-1], Exception) else None
-    if lookup:
-        on_term_found(unprotected, replies.pop())
     # PUBSUB NUMSUB counts only the subscribers of one shard, and a proxy may add shards at any time.
     needs_cluster_client = queue and not route.is_cluster and _is_in_cluster_mode(replies[1])
     script_error, *other_errors = (
