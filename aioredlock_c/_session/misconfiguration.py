@@ -5,6 +5,7 @@ Nothing here affects a lock: every error reply is ignored.
 
 from __future__ import annotations
 
+import itertools
 import weakref
 
 from .._keys import LEGACY_TERM_KEY, TERM_KEY, cluster_term_key, legacy_cluster_term_key, settings_key
@@ -15,16 +16,6 @@ from .protection import Protection
 
 MAX_TERM_KEYS = 1024  # that are candidates on a cluster
 
-# The keys are not declared, so that the server accepts the script from a user who may not read them. Asking first
-# keeps them out of ACL LOG, from Redis 7 on.
-FIND_TERM = """\
-for _, key in ipairs(ARGV) do
-  if not redis.acl_check_cmd or redis.acl_check_cmd('GET', key) then
-    local value = redis.pcall('GET', key)
-    if type(value) == 'string' and string.find(value, '^%x+ .*%d$') then return key end
-  end
-end
-"""
 # Returns the values of the client that connected before, and the number of replicas that are online.
 EXCHANGE_SETTINGS = """\
 local key, mine = KEYS[1], ARGV[1]
@@ -44,27 +35,26 @@ def _warn_once(client: object, message: str, *arguments: object) -> None:
         log.warning(message, *arguments)
 
 
-def find_term_command(route: Route, name: str) -> list[object]:
-    """Return the command with which an unprotected connection looks for a term. Pass its reply to `on_term_found`."""
-    keys = [TERM_KEY, LEGACY_TERM_KEY]
-    if route.is_cluster:
-        candidates = (
-            map(key_of, range(MAX_TERM_KEYS)) for key_of in (cluster_term_key, legacy_cluster_term_key)
-        )
-        keys = [next((key for key in each if route.serves(key.decode())), b"") for each in candidates]
-    return ["EVAL", FIND_TERM, 1, name, *filter(None, keys)]
+def term_keys_of(route: Route) -> list[str]:
+    """Return the keys in which protected clients of any version probably record this server's term."""
+    if not route.is_cluster:
+        return [TERM_KEY.decode(), LEGACY_TERM_KEY.decode()]
+    keys: list[str] = []
+    for key_of in cluster_term_key, legacy_cluster_term_key:
+        candidates = (key_of(number).decode() for number in range(MAX_TERM_KEYS))
+        keys += itertools.islice(filter(route.serves, candidates), 1)
+    return keys
 
 
-def on_term_found(client: object, reply: object) -> None:
-    """Warn if other clients of an unprotected client's database are protected."""
-    if isinstance(reply, bytes) and reply.startswith(LEGACY_TERM_KEY):
-        _warn_once(
-            client,
-            "this client's locks are not protected, but other clients of its server use protect_locks(), so a "
-            "failover can give a shared lock two holders. Call protect_locks() for each connection pool: every "
-            "master_for() and from_url() creates a new one. If no client is protected any more, delete the keys "
-            "arl-term*",
-        )
+def warn_of_missing_protection(client: object) -> None:
+    """Warn that an unprotected client shares its database with protected ones."""
+    _warn_once(
+        client,
+        "this client's locks are not protected, but other clients of its server use protect_locks(), so a "
+        "failover can give a shared lock two holders. Call protect_locks() for each connection pool: every "
+        "master_for() and from_url() creates a new one. If no client is protected any more, delete the keys "
+        "arl-term*",
+    )
 
 
 async def compare_settings(link: Link, route: Route, client: object, protection: Protection) -> None:
@@ -80,7 +70,7 @@ async def compare_settings(link: Link, route: Route, client: object, protection:
             "between primaries. Allow ~arl-term*",
         )
         return
-    mine = f"replicas={protection.replicas}, grace={protection.grace!r}"
+    mine = f"replicas={protection.replicas}, grace={float(protection.grace)}"
     command = "EVAL", EXCHANGE_SETTINGS, 1, settings_key(link.term_key), mine
     match await pipeline(link, [command], route.reply_timeout):
         case [Exception() as error]:

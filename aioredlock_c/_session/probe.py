@@ -12,16 +12,18 @@ from .._log import log, printable
 from .._transport.base import Route
 from .._transport.errors import forbids_scripts
 from .._transport.resp import CAN_RENEW, ErrorReply, Link, pipeline
+from .misconfiguration import term_keys_of, warn_of_missing_protection
 from .shards import has_unreachable_channels
 
 # Tries every command of the queue script on a scratch key. It is one script, so a disconnect leaves nothing behind.
+# The result is wrapped in a list if other clients use protect_locks(), which so costs no further command.
 CAN_QUEUE = (
     CAN_RENEW
     + """\
 -- KEYS[2] and KEYS[3], a lock and its queue, are only declared, so that the server checks access to them.
 local scratch_key = KEYS[1]
 local channel, numsub, publish = ARGV[1], ARGV[2], ARGV[3]
-local ALL_ALLOWED, HEAD, ONCE, ENTRY = 0, 0, 1, 'x'
+local ALL_ALLOWED, HEAD, ONCE, ENTRY = 0, '0', '1', 'x'
 
 local first_error
 local function try(...)
@@ -37,6 +39,16 @@ try('LPOP', scratch_key)
 try('PUBSUB', numsub, channel)
 try(publish, channel, ENTRY)
 redis.call('DEL', scratch_key)
+
+-- Further arguments are term keys. They are not declared, so that a user who may not read them can run the script,
+-- and are read only if that leaves no entry in ACL LOG. Redis 6.2 cannot tell, except for its default user.
+local is_default_user = ARGV[4] == 'default'
+for i = 5, #ARGV do
+  if redis.acl_check_cmd and redis.acl_check_cmd('GET', ARGV[i]) or not redis.acl_check_cmd and is_default_user then
+    local term = redis.pcall('GET', ARGV[i])
+    if type(term) == 'string' and string.find(term, '^%x+ .*%d$') then return {first_error or ALL_ALLOWED} end
+  end
+end
 return first_error or ALL_ALLOWED"""
 )
 NO_CHANNEL = 0  # the connection does not use the queue, and waiters poll
@@ -57,7 +69,9 @@ _PLAIN_CLIENT = (
 )
 
 
-async def can_queue(link: Link, route: Route, name: str, queue: bool) -> int | None:
+async def can_queue(
+    link: Link, route: Route, name: str, queue: bool, unprotected: object = None
+) -> int | None:
     """Probe a new connection, and subscribe it to a channel for grants if the server allows the queue.
 
     Args:
@@ -65,6 +79,7 @@ async def can_queue(link: Link, route: Route, name: str, queue: bool) -> int | N
         route: Its transport.
         name: The name of any lock on this server, since ACL permissions may depend on the key.
         queue: Whether to try the queue. If false, only renewal and release are checked.
+        unprotected: The client, unless it uses `protect_locks`. It gets a warning if other clients do.
 
     Returns:
         The channel's number, or NO_CHANNEL. None if trying the queue has made the connection unusable, as with
@@ -82,7 +97,13 @@ async def can_queue(link: Link, route: Route, name: str, queue: bool) -> int | N
             return None
         if not queue:
             log.info(_POLLING, _SEVERAL_SHARDS)
-    replies = await pipeline(link, _commands(name, channel, route.is_cluster, queue), route.reply_timeout)
+    commands = _commands(name, channel, route.is_cluster, queue)
+    if queue and unprotected is not None:
+        commands[0] += ["named" if route.has_named_user else "default", *term_keys_of(route)]
+    replies = await pipeline(link, commands, route.reply_timeout)
+    if isinstance(replies[0], list) and len(replies[0]) == 1:
+        (replies[0],) = replies[0]
+        warn_of_missing_protection(unprotected)
     failure = type(replies[-1]) if isinstance(replies[-1], Exception) else None
     # PUBSUB NUMSUB counts only the subscribers of one shard, and a proxy may add shards at any time.
     needs_cluster_client = queue and not route.is_cluster and _is_in_cluster_mode(replies[1])

@@ -28,6 +28,11 @@ class Route:
     address: Address | None = None  # of a primary that may fail over; if set, `watch` is implemented
     login: Mapping[str, object] = {}  # arguments for `connect` that reuse a provider's latest credentials
 
+    @property
+    def has_named_user(self) -> bool:
+        """Whether the latest connection authenticated as another ACL user than `default`."""
+        return False
+
     async def connect_session(self, session: Session) -> Link:
         """Open the connection of a session, on its loop. Raises like `connect`."""
         return await self.connect()

@@ -46,6 +46,10 @@ class DirectRoute(Route):
         self.retry_budget, self.retries = redis_py.retry_budget(retry), redis_py.retry_count(retry)
         self._parse_error = redis_py.error_parser(sample)
 
+    @property
+    def has_named_user(self) -> bool:
+        return len(self._credentials) > 1 and self._credentials[-2] != "default"
+
     def redact(self, text: str) -> str:
         return hide(text, self._credentials)
 
