@@ -141,7 +141,7 @@ async def test_protected_locks(form, peer, admin, key):
     await peer.result()
     assert int(admin.get(f"{key}-count")) == 2 * INCREMENTS
     async with form.hold("Lock", client, key):
-        assert admin.exists("arl-term")
+        assert admin.exists("arl-term:v2")
 
 
 async def test_values_that_exceed_a_long_on_windows(form, admin, key):

@@ -7,10 +7,22 @@ import subprocess
 import sys
 
 import pytest
+from support.clients import client_of
+from support.protected import replicated
 from support.released import RELEASES, build_release, selected_releases
 from support.waiting import aeventually
 
-from aioredlock_c import Lock, MultiLock, ReadWriteLock, Redisson, RLock, Semaphore, locked, stats
+from aioredlock_c import (
+    Lock,
+    MultiLock,
+    ReadWriteLock,
+    Redisson,
+    RLock,
+    Semaphore,
+    locked,
+    protect_locks,
+    stats,
+)
 
 CONTENTION = 0.1  # seconds for which an acquire must keep waiting
 # Evaluates each line of its input, awaits the result, and prints it.
@@ -144,6 +156,21 @@ async def check_read_write_lock(peer, client, key):
     await peer("held.release()")
 
 
+async def check_protection(peer, kind, key):
+    """Each version keeps its own term, so both get locks and neither starts another grace period."""
+    with replicated(kind) as (server, _):
+        await peer(f"asyncio.sleep(0, protected := Redis(port={server.port}))")
+        await peer("asyncio.sleep(0, protect_locks(protected, replicas=1, grace=1))")
+        async with client_of(server) as client:
+            protect_locks(client, replicas=1, grace=1)
+            await peer("(lock := Lock(protected, key)).acquire()")
+            await peer("lock.release()")
+            terms = await client.mget("arl-term", "arl-term:v2")
+            await check_turns(peer, client, Lock(client, key), "Lock(protected, key)", queues=True)
+            assert all(terms) and await client.mget("arl-term", "arl-term:v2") == terms
+            await peer("aclose(protected)")
+
+
 @pytest.mark.slow
 @pytest.mark.mutual_exclusion
 @pytest.mark.parametrize("commit", selected_releases())
@@ -183,6 +210,7 @@ def test_an_earlier_release_shares_keys_with_ours(run, any_server, key, tmp_path
                     await check_reentrant_locks(peer, client, key)
                     await check_decorator(peer, client, key)
                     await check_read_write_lock(peer, client, key)
+                    await check_protection(peer, any_server.kind, key)
                 await peer("aclose(client)")
             finally:
                 process.kill()

@@ -36,7 +36,7 @@ def test_keys_and_values_are_arguments() -> None:
         assert "redisson" not in text
         for call in re.findall(r"redis\.p?call\(([^)]*)\)", text):
             command, *arguments = (word.strip() for word in call.split(","))
-            if not re.search("PUB|INFO|TIME", command):
+            if not re.search("PUB|INFO|TIME|CLUSTER", command):
                 assert arguments[0] in ("term_key", "K", "Q", "Q .. ':' .. me", "Q .. ':' .. value"), call
 
 

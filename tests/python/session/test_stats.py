@@ -28,7 +28,7 @@ from aioredlock_c._session.session import Session
 NAMES = [
     *("acquired", "handed_off", "granted", "released", "given_up", "waiting_now", "queued_now", "held_now"),
     *("tries", "polled", "renewals", "standby_renewals", "lost", "reconnects", "bytes_in", "bytes_out"),
-    "renewed_elsewhere",
+    *("renewed_elsewhere", "protected"),
 ]
 BRISK: dict[str, Any] = {"sleeptime_l": 0, "sleeptime_h": 0}
 

@@ -1,13 +1,14 @@
 """Servers for tests of `protect_locks`, which skip the grace period instead of depending on a short one."""
 
+import asyncio
 import contextlib
 import os
 import signal
 
+from aioredlock_c._session.term_key import term_command
+from support.looped import Looped
 from support.servers import running_server
 from support.waiting import eventually
-
-from aioredlock_c._session.term_key import term_command
 
 
 def end_grace_period(server, key="arl-term:v2"):
@@ -43,3 +44,42 @@ def suspended(server):
         yield
     finally:
         server.process.send_signal(signal.SIGCONT)
+
+
+class SlowLink(Looped):
+    """An address at which a replica can follow a primary. Its acknowledgements arrive `delay` seconds late."""
+
+    def __init__(self, primary):
+        self._primary, self._writers = primary, []
+        self.host, self.port, self.delay = primary.host, 0, 0.0
+
+    async def begin(self):
+        self._listener = await asyncio.start_server(self._serve, self.host, 0)
+        self.port = self._listener.sockets[0].getsockname()[1]
+
+    async def finish(self):
+        self._listener.close()
+        for writer in self._writers:
+            writer.transport.abort()
+        await self.all_served()
+
+    async def _serve(self, from_replica, to_replica):
+        self.serves()
+        from_primary, to_primary = await asyncio.open_connection(self._primary.host, self._primary.port)
+        self._writers += to_replica, to_primary
+        await asyncio.gather(
+            self._forward(from_primary, to_replica, False), self._forward(from_replica, to_primary, True)
+        )
+
+    async def _forward(self, reader, writer, delayed):
+        def write(data):
+            if not writer.is_closing():
+                writer.write(data)
+
+        with contextlib.suppress(OSError):
+            while data := await reader.read(65536):
+                if delayed and self.delay:
+                    asyncio.get_running_loop().call_later(self.delay, write, data)
+                else:
+                    write(data)
+        writer.close()

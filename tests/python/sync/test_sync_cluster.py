@@ -86,7 +86,7 @@ def test_protection_applies_to_each_node(cluster: Cluster) -> None:
         name, other, *_ = (f"p{i}" for i in range(100) if client.keyslot(f"p{i}") in slots)
         with pytest.raises(redis.ResponseError, match="grace period"):
             Lock(client, name).acquire(blocking=False)
-        (term_key,) = node.admin().keys("arl-term:*")
+        (term_key,) = node.admin().keys("arl-term:*}")
     end_grace_period(primary, term_key)
     with Lock(client, name, timeout=600) as lock:
         cluster.take_over(replica)

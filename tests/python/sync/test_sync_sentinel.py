@@ -54,14 +54,15 @@ def test_a_client_of_replicas_is_refused(watched: Watched) -> None:
 def test_a_protected_lock_moves_and_others_wait_for_the_grace_period(watched: Watched) -> None:
     eventually(watched.is_settled, PATIENCE)
     former = watched.master()
+    await_replicas(former, 2)  # each one that attaches begins a term
     end_grace_period(former)
     client = Sentinel(watched.addresses).master_for(NAME)
     protect_locks(client, replicas=1, grace=600)
     with Lock(client, "protected", timeout=600) as lock:
         await_replicas(former, 2)
-        term = former.admin().get("arl-term")
+        term = former.admin().get("arl-term:v2")
         watched.failover()
-        eventually(lambda: watched.master().admin().get("arl-term") != term, PATIENCE)
+        eventually(lambda: watched.master().admin().get("arl-term:v2") != term, PATIENCE)
         lock.extend(1)
         with pytest.raises(ResponseError, match="grace period"):
             Lock(client, "another").acquire(blocking=False)
