@@ -13,6 +13,7 @@ from .. import _arguments
 from .._keys import AT_LEAST_SUFFIX
 from .._options import LockOptions
 from .._primitives.deadline import Deadline
+from .._transport.errors import SERVER_FAILURES, cause_of
 from . import holding, redis_py_lock
 from .redis_py_lock import RedisPyInterface
 from .runner import Runner
@@ -22,8 +23,9 @@ class AtLeast:
     """The validated argument. Raises ValueError if `seconds` is out of range or does not fit the lock's `options`."""
 
     def __init__(
-        self, lock_class: Callable[..., RedisPyInterface], seconds: float, options: LockOptions
+        self, lock_class: Callable[..., RedisPyInterface], seconds: float, options: LockOptions, skip: bool
     ) -> None:
+        self._skip = skip
         self._lock_class, self._seconds, self._options = (
             lock_class,
             _arguments.ttl("at_least", seconds),
@@ -43,7 +45,7 @@ class AtLeast:
         """Wait until the holder of `lock` may start, and begin its interval.
 
         Raises:
-            LockNotAcquiredError: The previous call's interval outlasts the deadline.
+            LockNotAcquiredError: The previous call's interval outlasts the deadline, or with `skip` has not ended yet.
             LockLostError: `lock` was lost meanwhile. No interval begins.
         """
         name = lock._arl_binary_name
@@ -55,7 +57,8 @@ class AtLeast:
             yield_to_pollers=False,
         )
         try:
-            await runner.complete(marker.acquire())
+            if not (self._skip and deadline.wait.timeout and await _is_answered(marker, runner)):
+                await runner.complete(marker.acquire())
             if not marker._arl_hold.acquired:
                 cause = f"another call started less than at_least={self._seconds:g} s ago"
                 raise holding.not_acquired_error(lock._arl_redis, lock._arl_name, self._options, cause)
@@ -68,3 +71,14 @@ class AtLeast:
             marker._arl_hold.abandon()
             raise
         marker._arl_hold.detach()
+
+
+async def _is_answered(marker: RedisPyInterface, runner: Runner) -> bool:
+    """Make one attempt, because a scheduled job that waited for the interval would run again. False: an outage."""
+    try:
+        await runner.complete(marker.acquire(blocking=False))
+    except Exception as error:
+        if cause_of(error) not in SERVER_FAILURES:
+            raise
+        return False
+    return True

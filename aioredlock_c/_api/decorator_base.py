@@ -66,7 +66,7 @@ class LockFactory(Generic[LockT]):
             self._get_client = lambda: redis
             sample = self._new_lock(redis, "validation")
         seconds = 0 if at_least is None else _arguments.seconds("at_least", at_least)
-        self.at_least = AtLeast(lock_class, seconds, sample._arl_options) if seconds else None
+        self.at_least = AtLeast(lock_class, seconds, sample._arl_options, skip) if seconds else None
 
     def for_function(self, function: Callable[..., object], *, threaded: bool) -> Callable[..., LockT]:
         """Return a callable that takes the arguments of `function`, and creates the lock for that call.

@@ -130,6 +130,8 @@ def test_a_short_job_keeps_the_next_call_out(form, key, marker, fails, caplog):
         assert not form.admin.exists(key) and HOUR - 60 < form.admin.ttl(marker) <= HOUR
         for each in client, form.client():
             assert await done(job(form, each, key, runs.clear, at_least=1, skip=True, default="no")()) == "no"
+        patient = job(form, client, key, runs.clear, at_least=1, skip=True, blocking_timeout=2 * HOUR)
+        assert await done(patient()) is None
         with pytest.raises(LockNotAcquiredError, match="at_least=1 s ago"):
             await done(job(form, client, key, runs.clear, at_least=1, blocking_timeout=0.05)())
         assert runs == [1] and form.admin.ttl(marker) > HOUR - 60

@@ -154,6 +154,20 @@ def test_one_attempt_begins_the_grace_period_of_every_primary(cluster):
         assert lock.acquire(blocking=False).release() is None
 
 
+def test_a_scheduled_job_waits_for_the_grace_period_of_its_second_key(cluster):
+    with redis.RedisCluster(host=HOST, port=cluster.primaries[0].port) as client:
+        protect_locks(client, replicas=0, grace=1)
+        owners = (
+            [cluster.owner(client.keyslot(f"job{n}{end}")) for end in ("", ":arl-at-least")]
+            for n in range(99)
+        )
+        number, (_, second) = next(each for each in enumerate(owners) if each[1][0] is not each[1][1])
+        with sync.Lock(client, f"job{number}"):
+            second.admin().flushall()
+        job = sync.locked(client, f"job{number}", skip=True, blocking_timeout=30, at_least=600)(lambda: "ran")
+        assert (job(), job()) == ("ran", None)
+
+
 def test_a_backup_does_not_end_the_term_of_a_cluster_node(cluster):
     node = cluster.primaries[1]  # has no replica
     key = next(
