@@ -1,13 +1,14 @@
 """Run a client subclass's overrides on one command without sending it, to see which key they produce.
 
 Asking the server costs a round trip and a connection of the application's pool, which may be exhausted or belong to
-another event loop. So the command goes to a twin of the client: an object with the same attributes, whose class has a
-recorder between the application's classes and the library's. Neither the client nor its class is modified.
+another event loop. So the command goes to a twin of the client: an object with a copy of its attributes, whose class
+has a recorder between the application's classes and the library's. Neither the client nor its class is modified.
 """
 
 from __future__ import annotations
 
 import functools
+import itertools
 import types
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from .queries import key_request
 from .redis_py import COMMAND_METHODS, LIBRARIES, LOW_LEVEL_EXECUTE
 
 _KEY_POSITION = 3  # EVALSHA, digest, number of keys, key
+_run_numbers = itertools.count()
 
 
 @dataclass
@@ -27,29 +29,40 @@ class _TwinClass:
 
 
 class DryRun:
-    """One attempt. Call `start`, await its result if it is awaitable, and then call `key`."""
+    """One attempt. Call `start`, await its result if it is awaitable, and pass the reply or error class to `key`."""
 
     def __init__(self, client: Client, name: str | bytes) -> None:
-        self.client, self.request = client, key_request(client, name)
+        self.client, self._name = client, name
+        # An override may keep the twin, for example in a shared cache. Only the command with this mark is intercepted.
+        self.mark = f"dry-run-{next(_run_numbers)}"
         self.recorded: object = None
+        self.attributes: dict[str, object] = {}  # of the twin
         self._twin_class = _TwinClass(None)
-        base = _library_class(type(client))
+
+    def start(self) -> object:
+        """Pass the command to the overrides. After any error, the server can still be asked."""
+        client, base = self.client, _library_class(type(self.client))
         # A patch of the instance or of the library's class would be above or below the recorder's reach.
         if base is not None and vars(client).keys().isdisjoint(COMMAND_METHODS):
             beneath = getattr(base, "execute_command", None), getattr(client, LOW_LEVEL_EXECUTE, None)
             if all(method is None or is_library_code(method) for method in beneath):
-                self._twin_class = _twin_class(type(client), base)
-
-    def start(self) -> object:
-        """Pass the command to the overrides. Raises whatever they raise."""
+                self._twin_class, self.attributes = _twin_class(type(client), base), vars(client).copy()
         cls = self._twin_class.cls
-        return None if cls is None else cls(self).evalsha(*self.request)
+        return None if cls is None else cls(self).evalsha(*key_request(client, self._name), self.mark)
 
-    def key(self) -> str | bytes | None:
+    def key(self, outcome: object) -> str | bytes | None:
         """Return the key that reached the library, or None if the server has to be asked."""
         if isinstance(self.recorded, (str, bytes)):
-            return self.recorded
-        self._twin_class.cls = None  # for example, an override calls the library's method without super()
+            # A prefix that is chosen on first use must be chosen by the client itself, which keeps it.
+            own = vars(self.client)
+            is_first_use = any(
+                own.get(name) is None and new is not None for name, new in tuple(self.attributes.items())
+            )
+            return None if is_first_use and self.recorded != self._name else self.recorded
+        if getattr(outcome, "__name__", "") == "NoScriptError" or (
+            isinstance(outcome, (str, bytes)) and outcome
+        ):
+            self._twin_class.cls = None  # the server has replied, so an override does not call super()
         return None
 
 
@@ -67,14 +80,14 @@ def _twin_class(client_class: type, library_class: type) -> _TwinClass:
     class Recorder(library_class):  # type: ignore[misc]
         def execute_command(self, *command: object, **options: object) -> object:
             run: DryRun = self._arl_run
-            if command[:2] != ("EVALSHA", run.request[0]):  # a command of the override's own
+            if command[0] != "EVALSHA" or run.mark not in command:
                 execute: Callable[..., object] = vars(library_class)["execute_command"]
                 return execute(run.client, *command, **options)
             run.recorded = command[_KEY_POSITION]
             return run.recorded if is_blocking(run.client) else _reply(run.recorded)
 
     def initialize(twin: object, run: DryRun) -> None:
-        object.__setattr__(twin, "__dict__", vars(run.client))
+        object.__setattr__(twin, "__dict__", run.attributes)
         object.__setattr__(twin, "_arl_run", run)
 
     members = {
@@ -83,6 +96,10 @@ def _twin_class(client_class: type, library_class: type) -> _TwinClass:
         "__new__": lambda cls, run: object.__new__(cls),
         "__init__": initialize,
         "__getattr__": lambda twin, name: getattr(twin._arl_run.client, name),  # for attributes in slots
+        "connection": property(  # a single_connection_client opens it on first use, and must be able to close it
+            lambda twin: twin._arl_run.client.connection,
+            lambda twin, connection: setattr(twin._arl_run.client, "connection", connection),
+        ),
         "__del__": lambda twin: None,  # the library's finalizer would close the shared pool
     }
     if type(client_class) is not type(library_class) or client_class is library_class:

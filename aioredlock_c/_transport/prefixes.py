@@ -7,7 +7,6 @@ object, the name or a context variable.
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import inspect
 import time
@@ -50,11 +49,13 @@ async def resolve_key(client: Client, name: str | bytes, timeout: float) -> str:
         return decoded(client, name)
     backoff = _Backoff(client, timeout)
     dry_run = DryRun(client, name)
-    with contextlib.suppress(Exception):  # the real command raises it again
-        if inspect.isawaitable(reply := dry_run.start()):
+    try:
+        if inspect.isawaitable(outcome := dry_run.start()):
             async with compat.timeout(backoff.attempt_time()):
-                await reply
-    if (key := dry_run.key()) is not None:
+                outcome = await outcome
+    except Exception as error:  # if it is the override's own, the real command raises it again
+        outcome = type(error)
+    if (key := dry_run.key(outcome)) is not None:
         return _checked(client, name, key)
     while True:
         try:
@@ -72,11 +73,12 @@ def resolve_key_sync(client: Client, name: str | bytes, timeout: float) -> str:
     backoff = _Backoff(client, timeout)
     dry_run = DryRun(client, name)
     try:
-        dry_run.start()
+        outcome = dry_run.start()
     except Exception as error:
         if raised_by_signal_handler(error):  # the real command raises any other error again
             raise
-    if (key := dry_run.key()) is not None:
+        outcome = type(error)
+    if (key := dry_run.key(outcome)) is not None:
         return _checked(client, name, key)
     while True:
         try:

@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import functools
+import itertools
 import math
 import signal
 import types
@@ -18,7 +19,7 @@ from support.waiting import aeventually
 
 import aioredlock_c
 from aioredlock_c import Lock, Redisson, Relay, Semaphore, sync, testing
-from aioredlock_c._transport import detect, prefixes
+from aioredlock_c._transport import detect, dry_run, prefixes
 from aioredlock_c._transport.prefixes import may_rewrite_keys, resolve_key, resolve_key_sync
 from aioredlock_c._transport.queries import fencing_token, key_exists, key_value, send
 from aioredlock_c._transport.resp import packed
@@ -136,12 +137,13 @@ def test_a_user_without_script_load_and_with_only_prefixed_keys(server_kind):
 
 @pytest.mark.parametrize("kind", kinds("tcp"), ids=str)
 def test_a_subclass_needs_no_connection_and_stays_usable(run, any_server, kind):
+    calls = []
+
     class Counting(kind.client_class):
         __slots__ = ("prefix",)
-        calls = 0
 
         def evalsha(self, digest, count, key, *arguments):
-            self.calls += 1
+            calls.append(key)
             return super().evalsha(digest, count, getattr(self, "prefix", "") + key, *arguments)
 
     async def main():
@@ -150,8 +152,92 @@ def test_a_subclass_needs_no_connection_and_stays_usable(run, any_server, kind):
         connection_id, attributes = await resolved(client.client_id()), set(vars(client))
         with mock.patch.object(client.connection_pool, "get_connection", side_effect=AssertionError):
             assert [await resolve(kind, client, "job") for _ in range(2)] == ["shop:job"] * 2
-        assert client.calls == 2 and set(vars(client)) == attributes | {"calls"}
+        assert len(calls) == 2 and set(vars(client)) == attributes
         assert await resolved(client.client_id()) == connection_id
+        await close(client)
+
+    run(main)
+
+
+@both_forms
+@pytest.mark.parametrize("prefix", ["", "shop:"])
+@pytest.mark.parametrize("cache", ["attribute", "shared"])
+def test_a_cached_method_does_not_keep_the_recorder(run, any_server, kind, prefix, cache, key):
+    shared = {}
+
+    class Caching(prefixing(kind.client_class, lambda: prefix)):
+        def execute_command(self, *command, **options):
+            methods = vars(self) if cache == "attribute" else shared
+            return methods.setdefault("send", super().execute_command)(*command, **options)
+
+    async def main():
+        client = connect(Caching, any_server)
+        for _ in range(2):
+            lock = kind.lock(client, key)
+            assert await resolved(lock.acquire()) and any_server.admin().exists(prefix + key)
+            assert "send" not in vars(client) or client.send.__self__ is client
+            assert await resolved(lock.owned()) and type(await resolved(lock.fence())) is int
+            await resolved(lock.release())
+            assert not await resolved(lock.locked())
+        await close(client)
+
+    run(main)
+
+
+def test_a_prefix_that_is_chosen_on_first_use(any_server):
+    numbers = itertools.count()
+
+    class Lazy(redis.Redis):
+        @functools.cached_property
+        def prefix(self):
+            return f"{next(numbers)}:"
+
+        def evalsha(self, digest, count, key, *arguments):
+            return super().evalsha(digest, count, self.prefix + key, *arguments)
+
+    with connect(Lazy, any_server) as client:
+        assert {resolve_key_sync(client, "job", 0) for _ in range(3)} == {f"{client.prefix}job"}
+
+
+@both_forms
+@pytest.mark.parametrize("failure", ["raises", "returns nothing"])
+def test_one_failure_does_not_disable_the_dry_run(run, any_server, kind, failure):
+    failures = [failure]
+
+    class Failing(kind.client_class):
+        def execute_command(self, *command, **options):
+            if not failures:
+                return super().execute_command(*command, **options)
+            if failures.pop() == "raises":
+                raise redis.ConnectionError
+            return None
+
+    async def main():
+        client = connect(Failing, any_server)
+        assert await resolve(kind, client, "job") == "job"
+        with mock.patch.object(client.connection_pool, "get_connection", side_effect=AssertionError):
+            assert await resolve(kind, client, "job") == "job"
+        await close(client)
+
+    run(main)
+
+
+@both_forms
+def test_a_class_without_a_twin_asks_the_server(run, any_server, kind):
+    async def main():
+        client = connect(prefixing(kind.client_class), any_server)
+        with mock.patch.object(dry_run, "_twin_class", side_effect=TypeError):
+            assert await resolve(kind, client, "job") == "shop:job"
+        await close(client)
+
+    run(main)
+
+
+def test_the_dry_run_does_not_take_the_single_connection_away(run, any_server):
+    async def main():
+        cls = prefixing(redis.asyncio.Redis, calls_super=False)
+        client = connect(cls, any_server, single_connection_client=True, max_connections=1)
+        assert await resolve_key(client, "job", 0) == "shop:job"
         await close(client)
 
     run(main)
