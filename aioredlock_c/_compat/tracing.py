@@ -6,9 +6,10 @@ wrapper is treated like application code, which is safe and costs a round trip p
 
 from __future__ import annotations
 
+import functools
 from types import FunctionType, MethodType
 
-_WRAPT_TRACERS = frozenset({"opentelemetry", "ddtrace"})
+_WRAPT_TRACERS = frozenset({"opentelemetry", "ddtrace", "elasticapm", "newrelic"})
 _SENTRY_ORIGINAL = "old_execute_command"  # a variable in the closure of Sentry's wrapper
 
 
@@ -30,7 +31,14 @@ def without_tracing(method: object) -> object:
                 return method
             method = (method.__closure__ or ())[variables.index(_SENTRY_ORIGINAL)].cell_contents
         else:
-            wrapper = getattr(method, "_self_wrapper", None)
-            if type(wrapper) is not FunctionType or package_of(wrapper) not in _WRAPT_TRACERS:
+            if _author_of(getattr(method, "_self_wrapper", None)) not in _WRAPT_TRACERS:
                 return method
             method = getattr(method, "__wrapped__", None)
+
+
+def _author_of(wrapper: object) -> str:
+    """Return the package whose code a proxy of wrapt calls, or ""."""
+    if type(wrapper) is functools.partial and type(wrapper.func) is MethodType:
+        # Elastic APM. The class counts, because an application's own instrumentation inherits this method.
+        return type(wrapper.func.__self__).__module__.partition(".")[0]
+    return package_of(wrapper) if type(wrapper) is FunctionType else ""

@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import functools
+import importlib.util
 import itertools
 import math
 import signal
@@ -14,6 +15,8 @@ import redis
 import redis.asyncio
 from support.client_kinds import Kind, close, kinds, resolved
 from support.clusters import running_cluster
+from support.monitor import Monitor
+from support.programs import run_clean
 from support.servers import running_server
 from support.waiting import aeventually
 
@@ -93,6 +96,47 @@ def test_tracers_are_looked_through(package):
 
     assert may_rewrite_keys(traced(redis.Redis)) == (package == "application")
     assert may_rewrite_keys(traced(prefixing(redis.Redis)))
+
+
+# Each installs the hooks of an agent without starting it, so nothing is reported anywhere.
+AGENTS = {
+    "elasticapm": """
+from elasticapm.instrumentation.packages.asyncio.redis_asyncio import RedisAsyncioInstrumentation
+from elasticapm.instrumentation.packages.redis import RedisConnectionInstrumentation, RedisInstrumentation
+for each in RedisInstrumentation, RedisConnectionInstrumentation, RedisAsyncioInstrumentation:
+    each().instrument()
+""",
+    "newrelic": """
+from newrelic.hooks import datastore_redis as hooks
+hooks.instrument_redis_commands_core(redis.commands.core)
+hooks.instrument_redis_connection(redis.connection)
+hooks.instrument_asyncio_redis_client(redis.asyncio.client)
+hooks.instrument_asyncio_redis_connection(redis.asyncio.connection)
+""",
+}
+
+
+@pytest.mark.parametrize("agent", AGENTS)
+def test_a_real_agent_costs_no_command_and_no_connection(any_server, agent, key):
+    if importlib.util.find_spec(agent) is None:
+        pytest.skip(f"{agent} is not installed")
+    source = f"""
+import asyncio, sys, redis, redis.asyncio, aioredlock_c.sync
+sys.modules["eventlet"] = sys.modules["gevent"] = None  # slow to import
+before = redis.Redis.evalsha, redis.Redis.execute_command
+{AGENTS[agent]}
+assert any(now is not then for now, then in zip((redis.Redis.evalsha, redis.Redis.execute_command), before))
+blocking, awaiting = redis.from_url({any_server.url!r}), redis.asyncio.from_url({any_server.url!r})
+async def lock():
+    async with aioredlock_c.Lock(awaiting, {key!r}):
+        pass
+asyncio.run(lock())
+with aioredlock_c.sync.Lock(blocking, {key!r}):
+    assert not blocking.connection_pool._available_connections + awaiting.connection_pool._available_connections
+"""
+    with Monitor(any_server) as monitor:
+        run_clean(source, flags=("-W", "ignore"))
+        assert [each.words[1] for each in monitor.commands() if each.name == "SET"] == [key, key]
 
 
 # ---- resolving, and queries ----
