@@ -149,6 +149,12 @@ def unsupported(redis: object, blocking: bool = False) -> TypeError:
     """
     kind = type(redis)
     name = f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins.")
+    if any(base.__name__ == "MultiDBClient" for base in kind.__mro__):
+        return TypeError(
+            "redis must be the client of one database, not a MultiDBClient: its databases do not share locks, so "
+            "processes that use different ones would hold a lock at the same time. Pass a Redis or RedisCluster "
+            "for the same database in every process"
+        )
     if isinstance(redis, type):
         name = f"the class {redis.__qualname__} itself"
     elif blocking and kind.__module__ == "unittest.mock":

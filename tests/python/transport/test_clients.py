@@ -24,6 +24,7 @@ from support.servers import Server, running_server
 from support.waiting import aeventually, eventually, iterations
 
 import aioredlock_c
+import aioredlock_c.sync
 from aioredlock_c import Redisson, _core
 from aioredlock_c._transport.detect import _warn_of_unknown, pools_of, route_of
 from aioredlock_c._transport.direct import DirectRoute
@@ -256,6 +257,14 @@ def test_a_part_of_a_client_is_refused(library: str, part: str) -> None:
         await close_client(client)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("module", ["redis.multidb.client", "redis.asyncio.multidb.client"])
+def test_a_client_of_several_databases_is_refused(module: str) -> None:
+    client = object.__new__(pytest.importorskip(module).MultiDBClient)
+    for lock_class in aioredlock_c.Lock, aioredlock_c.sync.Lock:
+        with pytest.raises(TypeError, match="not a MultiDBClient: its databases do not share locks"):
+            lock_class(client, "never")
 
 
 def test_a_pipeline_of_a_cluster_is_refused() -> None:
