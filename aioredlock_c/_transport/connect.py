@@ -30,8 +30,6 @@ class Setup(Protocol):
 
     def server_error(self, text: str) -> Exception: ...
 
-    async def before_handshake(self, connection: Connection) -> None: ...
-
     async def after_handshake(self, link: Link) -> None: ...
 
     async def execute(self, link: Link, *command: object) -> object: ...
@@ -93,7 +91,6 @@ async def _run_handshake(connection: Connection, route: Setup) -> Link | Excepti
     """Return an error instead of raising it: a loop that shuts down logs the errors of the tasks that it cancels."""
     handshake, handled = connection.arl_handshake, sys.exc_info()[1]
     try:
-        await route.before_handshake(connection)
         reader, writer = await _open_streams(connection)
         if unread_data(reader) or redis_py.parser_has_data(connection):
             raise route.errors.ConnectionError(UNEXPECTED_DATA)

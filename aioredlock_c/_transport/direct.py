@@ -31,6 +31,7 @@ class DirectRoute(Route):
         self.pool = weakref.ref(pool)
         self.errors = redis_py.errors_of(pool.connection_class)
         self._connection_class = redis_py.connection_subclass(pool.connection_class)
+        self.is_sync = issubclass(self._connection_class, redis_py.SyncConnection)
         self._arguments = redis_py.connection_arguments(pool)
         self._addresses = AddressChooser()
         self._credentials: Sequence[str] = ()  # the latest that were sent
@@ -94,9 +95,6 @@ class DirectRoute(Route):
         if getattr(connection, "credential_provider", None) is not None:
             self._cache_credentials()
         return link
-
-    async def before_handshake(self, connection: Connection) -> None:
-        """Prepare an unopened connection. For subclasses."""
 
     async def after_handshake(self, link: Link) -> None:
         """Send further commands on an authenticated connection. For subclasses."""

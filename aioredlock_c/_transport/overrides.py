@@ -1,8 +1,10 @@
-"""Find out whether application code stands between a client's commands and its library, and bypass that code."""
+"""Find out whether application code stands between a client and its library, and bypass that code."""
 
 from __future__ import annotations
 
+import functools
 import inspect
+import sys
 import weakref
 from collections.abc import Callable
 from types import FunctionType, MethodType
@@ -12,6 +14,8 @@ from .clients import Client
 from .redis_py import COMMAND_METHODS, LIBRARIES, execute_methods, pool_or_client
 
 _PASS_KEYS_UNCHANGED = frozenset({*LIBRARIES, "fakeredis"})
+
+_NOT_THE_APPLICATION = LIBRARIES | sys.stdlib_module_names
 
 # By id(). Every query checks its client, so the usual result is cached.
 _library_functions: dict[int, FunctionType] = {}
@@ -65,3 +69,33 @@ def is_library_code(method: object) -> bool:
         return False
     _library_functions[id(function)] = function
     return True
+
+
+def is_customized(target: object) -> bool:
+    """Tell whether an object or a class has any code of the application: a subclass, or a patch of a method."""
+    cls = target if isinstance(target, type) else type(target)
+    if target is not cls and patched_methods(target):
+        return True
+    for base in cls.__mro__:
+        package = base.__module__.partition(".")[0]
+        if package not in _NOT_THE_APPLICATION or (base is cls and package not in LIBRARIES):
+            return True
+        if package in LIBRARIES and any(map(_is_patch, tuple(vars(base).values()))):
+            return True
+    return False
+
+
+def patched_methods(target: object) -> set[str]:
+    """Return the names of the methods that attributes of an instance replace, apart from the wrapper of `reauth`."""
+    names = tuple(getattr(target, "__dict__", ()))
+    return {name for name in names if inspect.isroutine(getattr(type(target), name, None))} - {
+        "re_auth_callback"
+    }
+
+
+def _is_patch(member: object) -> bool:
+    member = without_tracing(member)
+    if type(member) is FunctionType:
+        return package_of(member) not in _NOT_THE_APPLICATION
+    is_method = callable(member) or isinstance(member, functools.partialmethod)
+    return is_method and not isinstance(member, (type, staticmethod))

@@ -14,6 +14,8 @@ _retries, _backoff       to read a retry policy and to turn off our copy; redis-
 _base, _cap              to bound a jittered backoff without drawing from the global random generator
 _force_master_ip         to honor that argument of Sentinel
 _execute_command         to detect and bypass an override that rewrites keys
+_connection_kwargs       to give the copy of a pool its own connection arguments
+_created_connections     to tell whether creating a connection uses up a place in the pool
 
 tests/python/transport/test_redis_py.py checks each name against the installed libraries.
 """
@@ -31,10 +33,15 @@ import types
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+import redis
 
 from .addresses import AddressChooser, is_host_name
 from .errors import CLOSED
+from .resp import Address
+
+T = TypeVar("T")
 
 LIBRARIES = frozenset({"redis", "valkey", "aioredis"})
 
@@ -153,6 +160,8 @@ class PooledClient(Protocol):
 class Sentinel(Protocol):
     sentinels: Sequence[PooledClient]
 
+    def discover_master(self, service_name: str) -> object: ...
+
 
 class SentinelPool(Pool, Protocol):
     service_name: str
@@ -162,6 +171,82 @@ class SentinelPool(Pool, Protocol):
 def forced_primary_host(sentinel: Sentinel) -> str | None:
     """Return the host that replaces the one that the sentinels report, if the application has set one."""
     return getattr(sentinel, "_force_master_ip", None)
+
+
+# ---- copies of pools and sentinel clients ----
+
+
+def shallow_copy(original: T, **attributes: object) -> T:
+    """Copy an object and replace attributes. Unlike `copy.copy`, this runs no code of the application."""
+    result = object.__new__(type(original))
+    vars(result).update(vars(original), **attributes)
+    return result
+
+
+def counts_created_connections(pool: Pool) -> bool:
+    """Tell whether `make_connection` uses up a place in the pool."""
+    return hasattr(pool, "_created_connections")
+
+
+def empty_pool(pool: Pool, sentinel: Sentinel | None) -> Pool:
+    """Return a copy of a pool that has the same class and settings, but no connections, mutexes or cache in common.
+
+    Args:
+        pool: an instance of a library's pool class.
+        sentinel: the object that the copy of a Sentinel pool asks for the primary.
+    """
+    base = next(each for each in type(pool).__mro__ if each.__module__ in _POOL_MODULES)
+    state = {name: value for name, value in vars(base()).items() if name not in _POOL_SETTINGS}
+    arguments = connection_arguments(pool)
+    state.update(dict.fromkeys(state.keys() & {"connection_kwargs", "_connection_kwargs"}, arguments))
+    result = shallow_copy(pool, **state)
+    if sentinel is not None:
+        vars(result)["sentinel_manager"] = sentinel
+        # A connection gets the primary's address from this argument.
+        source = arguments.get("connection_pool")
+        if source is weakref.proxy(pool):  # asyncio
+            arguments["connection_pool"] = weakref.proxy(result)
+        elif getattr(source, "sentinel_manager", None) is vars(pool).get("sentinel_manager"):
+            arguments["connection_pool"] = vars(result)["proxy"] = shallow_copy(
+                source, sentinel_manager=sentinel, connection_pool_ref=weakref.ref(result)
+            )
+    return result
+
+
+_POOL_MODULES = {f"{library}{part}.connection" for library in LIBRARIES for part in ("", ".asyncio")}
+_POOL_SETTINGS = {"connection_class", "max_connections", "timeout", "encoder_class"}
+
+
+def address_source(pool: Pool) -> object:
+    """Return the helper from which a synchronous Sentinel connection gets its address, or else the pool."""
+    source = pool.connection_kwargs.get("connection_pool", pool)
+    return pool if source is weakref.proxy(pool) else source
+
+
+def sentinel_client(client: PooledClient, pool: Pool, service: str, primary: Address | None) -> PooledClient:
+    """Return a copy of a sentinel's client that uses another pool.
+
+    The sentinel that leads a failover lists the former primary in SENTINEL MASTERS until all replicas have followed.
+    The copy lists `primary` instead, if that is given.
+    """
+    callbacks = copy.copy(vars(client)["response_callbacks"])
+    parse = callbacks["SENTINEL MASTERS"]
+
+    def parse_masters(reply: object, **options: object) -> object:
+        masters = parse(reply, **options)
+        state = masters.get(service, {})
+        if primary is not None and "failover_in_progress" in state.get("flags", ""):
+            state.update(ip=primary[0], port=primary[1], is_sdown=False, is_odown=False)
+        return masters
+
+    callbacks["SENTINEL MASTERS"] = parse_masters
+    return shallow_copy(client, connection_pool=pool, connection=None, response_callbacks=callbacks)
+
+
+def get_connection_arguments(pool: Pool, command: str) -> tuple[str, ...]:
+    """Return the arguments with which the pool's library calls `get_connection`."""
+    is_current = library_of(pool.connection_class) == "redis" and redis.VERSION[:2] >= (5, 3)
+    return () if is_current else (command,)
 
 
 # ---- retry policies ----

@@ -5,11 +5,15 @@ new one grants to other clients, so it moves as soon as a sentinel announces the
 
 The announcement comes a second after the promotion. Locks released on the old primary in that second are still held on
 the new one, so the session repeats its recent releases there.
+
+An override of `Sentinel.discover_master` may translate the address, as behind NAT. Failovers are therefore detected in
+the addresses that sentinels report, and the override only says where to connect.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import weakref
 from asyncio import sleep  # the application's tests may replace asyncio.sleep
 from collections import deque
@@ -18,8 +22,11 @@ from dataclasses import dataclass
 from .._compat.event_loop import jitter
 from .._core import Session, _monotonic
 from .._log import log, printable
+from .copies import Copies
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
-from .redis_py import Connection, SentinelPool, SyncConnection, forced_primary_host
+from .overrides import is_library_code
+from .redact import hide
+from .redis_py import Sentinel, SentinelPool, forced_primary_host, settings_of, text_of
 from .resp import Address, Link, Reply, packed, pipeline, split
 
 # Right after a promotion, the sentinel that leads the failover publishes on the first channel and the others on the
@@ -32,27 +39,34 @@ NEXT_SENTINEL_DELAY = 0.1  # seconds at most; PING_INTERVAL once all sentinels h
 RELEASE_REPLAY_WINDOW = 2.0  # seconds from a promotion to its announcement; sentinels poll every second
 
 
+@dataclass(frozen=True)
+class _Primary:
+    """The result of a lookup. It replaces the pool of our Sentinel connection, which reads the address from it."""
+
+    service_name: str  # for the connection's repr
+    address: Address  # where to connect
+    reported: Address | None  # by a sentinel; None if only an override of `discover_master` knows the primary
+    is_master = True
+    check_connection = False
+
+    def get_master_address(self) -> object:
+        return self.address
+
+
+class _AsyncPrimary(_Primary):
+    async def get_master_address(self) -> Address:
+        return self.address
+
+
 class _Failover:
     """An announced change of the primary, which other sentinels may not know yet."""
 
-    def __init__(self, old: Address | None, new: Address) -> None:
+    def __init__(self, old: _Primary, new: Address) -> None:
         self.old, self.new = old, new
         self._propagated_at = _monotonic() + PROPAGATION_TIME
 
     def is_recent(self) -> bool:
         return _monotonic() < self._propagated_at
-
-
-@dataclass(frozen=True)
-class _KnownPrimary:
-    """Replaces the pool of a synchronous Sentinel connection, which cannot await the address."""
-
-    address: Address
-    is_master = True
-    check_connection = False
-
-    def get_master_address(self) -> Address:
-        return self.address
 
 
 class SentinelRoute(DirectRoute):
@@ -62,13 +76,9 @@ class SentinelRoute(DirectRoute):
     each lookup, so the watchdog thread can use it too.
     """
 
-    # Our asyncio connections get this route as their pool. They read these and call `get_master_address`.
-    is_master = True
-    check_connection = False
-
     def __init__(self, pool: SentinelPool) -> None:
         super().__init__(pool)
-        manager = pool.sentinel_manager
+        manager = self._manager = pool.sentinel_manager
         self.retry_budget = max(self.retry_budget, MIN_FAILOVER_BUDGET)
         self.service_name = pool.service_name
         self._forced_host = forced_primary_host(manager)
@@ -78,18 +88,21 @@ class SentinelRoute(DirectRoute):
         for sentinel in self.sentinels:
             sentinel.reply_timeout = SENTINEL_REPLY_TIMEOUT
         self._session: weakref.ref[Session] | None = None
+        self._primaries: dict[Address | None, _Primary] = {}  # by the address of the session's connection
         self._failover: _Failover | None = None
         self._recent_writes: deque[tuple[float, bytes]] = deque()  # each with its time
         self._failures = 0  # consecutive failed subscriptions
 
     # ---- connecting ----
 
-    def make_connection(self, **overrides: object) -> Connection:
-        return super().make_connection(connection_pool=self, **overrides)
+    async def connect(self, **overrides: object) -> Link:
+        return await super().connect(connection_pool=await self._find_primary(), **overrides)
 
     async def connect_session(self, session: Session) -> Link:
-        link = await self.connect()
+        primary = await self._find_primary()
+        link = await super().connect(connection_pool=primary)
         # Set now, because a failover may be announced before the session takes the link.
+        self._primaries[link.address] = primary
         self._session, self.address = weakref.ref(session), link.address
 
         def record_and_write(data: bytes) -> None:
@@ -100,10 +113,6 @@ class SentinelRoute(DirectRoute):
             link.write(data)
 
         return link._replace(write=record_and_write)
-
-    async def before_handshake(self, connection: Connection) -> None:
-        if isinstance(connection, SyncConnection):
-            connection.connection_pool = _KnownPrimary(await self.get_master_address())
 
     async def after_handshake(self, link: Link) -> None:
         hello = await self.execute(link, "HELLO", 2)
@@ -125,8 +134,54 @@ class SentinelRoute(DirectRoute):
 
     # ---- finding the primary ----
 
-    async def get_master_address(self) -> Address:
-        """Return the primary's address. Raises the library's ConnectionError if no sentinel reports one."""
+    async def _find_primary(self) -> _Primary:
+        """Look up the primary. Raises the library's ConnectionError if it is unknown."""
+        kind = _Primary if self.is_sync else _AsyncPrimary
+        if is_library_code(self._manager.discover_master):
+            address = await self._reported_primary()
+            return kind(self.service_name, address, address)
+        reported = None
+        with contextlib.suppress(self.errors.ConnectionError):  # the override may have other sources
+            reported = await self._reported_primary()
+        current, last = self._primaries.get(self.address), self._failover
+        if current is not None and current.reported == reported and self._is_on_watchdog():
+            return current  # the override may need something that the blocked loop holds
+        address = await self._discover(reported)
+        if last is not None and last.is_recent() and address == last.old.address:
+            raise self.errors.ConnectionError(
+                "discover_master() still returns the former primary after a failover"
+            )
+        return kind(self.service_name, address, reported)
+
+    def _is_on_watchdog(self) -> bool:
+        session = None if self._session is None else self._session()
+        return session is not None and session.loop is not asyncio.get_running_loop()
+
+    async def _discover(self, reported: Address | None) -> Address:
+        """Call the application's `discover_master`. Raises the library's ConnectionError for any failure."""
+        copies = Copies(self.is_sync)
+        manager = self._copy_manager(copies, reported)
+        if manager is self._manager and not self.is_sync and self._is_on_watchdog():
+            raise self.errors.ConnectionError(
+                "a patched discover_master() must run on the client's event loop"
+            )
+        try:
+            match await copies.run(lambda: manager.discover_master(self.service_name)):
+                case [host, int() | str() | bytes() as port]:
+                    return text_of(host), int(port)
+            failure = "its result is not a host and a port"
+        except Exception as error:
+            failure = f"{type(error).__name__}: {error}"
+        for client in manager.sentinels:  # the library's error may contain the repr of their pools
+            failure = hide(failure, [text_of(settings_of(client).get("password") or "")])
+        raise self.errors.ConnectionError(f"discover_master({self.service_name!r}) has failed: {failure}")
+
+    def _copy_manager(self, copies: Copies, reported: Address | None) -> Sentinel:
+        first = self.sentinels[0].pool() if self.sentinels else None
+        return copies.of_sentinel(self._manager, self.service_name, first, reported)
+
+    async def _reported_primary(self) -> Address:
+        """Return the address that the sentinels report. Raises the library's ConnectionError if none does."""
         if self._failover is not None and self._failover.is_recent():
             return self._failover.new
         failures = []
@@ -137,9 +192,12 @@ class SentinelRoute(DirectRoute):
             except Exception as error:
                 failures.append(sentinel.redact(f"{type(error).__name__}: {error}"))
             else:
-                self.sentinels = sorted(self.sentinels, key=lambda each: each is not sentinel)
+                self._prefer(sentinel)
                 return address
         raise self.errors.ConnectionError(f"No master found for {self.service_name!r}: {'; '.join(failures)}")
+
+    def _prefer(self, sentinel: DirectRoute) -> None:
+        self.sentinels = sorted(self.sentinels, key=lambda each: each is not sentinel)
 
     def give_up(self, sentinel: DirectRoute) -> None:
         """Move a sentinel to the end of the order of preference."""
@@ -171,6 +229,9 @@ class SentinelRoute(DirectRoute):
 
     async def watch(self) -> None:
         while self._live_session() is not None:
+            if not self.sentinels:  # an override of `discover_master` needs none
+                await sleep(PING_INTERVAL)
+                continue
             sentinel = self.sentinels[0]
             try:
                 await self._listen(sentinel)
@@ -220,10 +281,11 @@ class SentinelRoute(DirectRoute):
     async def _check_primary(self, sentinel: DirectRoute) -> None:
         """Move the session if the sentinel reports another primary, but never back to one that it has just left."""
         address = await self._query_primary(sentinel)  # the other sentinels may not know yet
-        session, last = self._live_session(), self._failover
-        is_known = last is not None and last.is_recent() and address in (last.old, last.new)
-        if session is not None and self.address != address and not is_known:
-            self._failover = _Failover(self.address, address)
+        session, current, last = self._live_session(), self._primaries[self.address], self._failover
+        is_known = last is not None and last.is_recent() and address in (last.old.reported, last.new)
+        if session is not None and current.reported != address and not is_known:
+            self._prefer(sentinel)
+            self._failover = _Failover(current, address) if current.reported else None
             session.loop.call_soon_threadsafe(session.move)
 
 
