@@ -38,6 +38,11 @@ def queue_key(name: str, cluster: bool) -> str:
     return name if "}" in name else f"{{{name}}}:arl-queue"
 
 
+def scratch_key(name: str, number: int, cluster: bool) -> str:
+    """Return a key for the checks of a new connection, which the lock's ACL pattern covers. `number` is random."""
+    return f"{queue_key(name, cluster)}:{number:016x}"
+
+
 def fence_key(name: str, cluster: bool) -> str:
     """Return the key that stores a lock's latest fencing token."""
     return queue_key(name, cluster).removesuffix("queue") + "fence"

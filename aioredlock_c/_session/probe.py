@@ -7,7 +7,7 @@ import itertools
 import re
 import secrets
 
-from .._keys import queue_key
+from .._keys import queue_key, scratch_key
 from .._log import log, printable
 from .._transport.base import Route
 from .._transport.errors import forbids_scripts
@@ -92,7 +92,7 @@ async def can_queue(
     channel = channel or secrets.randbits(63) * 2 | 2  # even and not zero
     if queue and route.is_cluster:
         try:
-            queue = not await has_unreachable_channels(link, route, _scratch_key(name, channel, cluster=True))
+            queue = not await has_unreachable_channels(link, route, scratch_key(name, channel, cluster=True))
         except route.errors.ConnectionError:
             return None
         if not queue:
@@ -136,15 +136,11 @@ def _is_in_cluster_mode(hello_reply: object) -> bool:
     return isinstance(hello_reply, list) and (b"mode", b"cluster") in itertools.pairwise(hello_reply)
 
 
-def _scratch_key(name: str, channel: int, cluster: bool) -> str:
-    return f"{queue_key(name, cluster)}:{channel:016x}"
-
-
 def _commands(name: str, channel: int, cluster: bool, queue: bool) -> list[list[str | int]]:
-    scratch_key = _scratch_key(name, channel, cluster)
+    scratch = scratch_key(name, channel, cluster)
     if not queue:
-        return [["EVAL", CAN_RENEW, 1, scratch_key]]
-    keys = scratch_key, name, queue_key(name, cluster)
+        return [["EVAL", CAN_RENEW, 1, scratch]]
+    keys = scratch, name, queue_key(name, cluster)
     channel_name = f"arl:{channel:016x}"
     numsub, publish, subscribe = (
         ("SHARDNUMSUB", "SPUBLISH", "SSUBSCRIBE") if cluster else ("NUMSUB", "PUBLISH", "SUBSCRIBE")

@@ -64,6 +64,22 @@ class Route:
         """Call the session's `move` after each failover. Runs on the watchdog thread."""
         raise NotImplementedError
 
+    def is_customized(self) -> bool:
+        """Tell whether the application's code may lead the client's own connections to other data than ours."""
+        return False
+
+    async def send_as_client(self, link: Link, command: Sequence[str | bytes]) -> object:
+        """Send a command over a connection that the client's pool provides, and return the reply.
+
+        Args:
+            link: our connection. On a cluster, it selects the node.
+            command: the command, whose key is not rewritten.
+
+        Raises:
+            Exception: an error of the client's library or of the application's overrides.
+        """
+        raise NotImplementedError
+
     def probe(self, name: str) -> tuple[str, int]:
         """Return the key and the channel number with which to probe a new connection. Channel 0 means any."""
         return name, 0

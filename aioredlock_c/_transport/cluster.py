@@ -16,8 +16,9 @@ from .._core import Session
 from . import cluster_client
 from .blocking import awaited
 from .cluster_client import ClusterClient, node_address
+from .copies import Copies
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
-from .overrides import verbatim_executor
+from .overrides import is_customized, verbatim_executor
 from .redis_py import Pool, retry_budget, retry_count
 from .resp import Address, Link, pipeline, split
 
@@ -141,6 +142,18 @@ class NodeRoute(DirectRoute):
                 "Check the client's response callbacks"
             )
         return reply or 0
+
+    def is_customized(self) -> bool:
+        if not self.is_sync:  # the client has no pools, and accepts no class for its nodes or connections
+            return False
+        pool = cluster_client.any_pool(self._live_node().live_client())
+        return is_customized(pool) or is_customized(pool.connection_class)
+
+    def _copy_pool(self, copies: Copies, pool: Pool, link: Link) -> Pool:
+        node = self._live_node()
+        if (found := cluster_client.pool_at(node.live_client(), node.address)) is None:
+            raise self.errors.ConnectionError("the cluster client does not know this node yet")
+        return copies.of_pool(found)
 
     def _token_receivers(self, pool: Pool) -> Sequence[Pool]:
         return cluster_client.token_receivers(self._live_node().live_client())

@@ -83,6 +83,12 @@ def any_pool(client: ClusterClient) -> Pool:
     return _pool_of(client, node or _startup_node(client))
 
 
+def pool_at(client: ClusterClient, address: Address) -> Pool | None:
+    """Return the pool of a node, or None if the client does not know that node."""
+    node = client.get_node(*address)
+    return None if node is None else _pool_of(client, node)
+
+
 def token_receivers(client: ClusterClient) -> list[Pool]:
     """Return pools to which the client passes a credential provider's new tokens."""
     return (

@@ -11,6 +11,8 @@ from . import redis_py
 from .addresses import AddressChooser
 from .base import Route
 from .connect import connect
+from .copies import Copies
+from .overrides import is_customized
 from .reauth import forward_tokens
 from .redact import hide
 from .redis_py import Connection, Pool
@@ -112,6 +114,22 @@ class DirectRoute(Route):
 
     def has_failed(self, session: Session) -> None:
         self._addresses.report_failure()
+
+    # ---- the client's own connections ----
+
+    def is_customized(self) -> bool:
+        pool = self.pool()
+        return pool is not None and (is_customized(pool) or is_customized(pool.connection_class))
+
+    async def send_as_client(self, link: Link, command: Sequence[str | bytes]) -> object:
+        if (pool := self.pool()) is None:
+            raise self.errors.ConnectionError("the client was garbage-collected")
+        copies = Copies(self.is_sync)
+        return await copies.send(self._copy_pool(copies, pool, link), command)
+
+    def _copy_pool(self, copies: Copies, pool: Pool, link: Link) -> Pool:
+        """Copy the pool from which the client gets its connections to the server of `link`."""
+        return copies.of_pool(pool)
 
     # ---- credential providers ----
 

@@ -24,9 +24,9 @@ from .._core import Session, _monotonic
 from .._log import log, printable
 from .copies import Copies
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
-from .overrides import is_library_code
+from .overrides import is_customized, is_library_code
 from .redact import hide
-from .redis_py import Sentinel, SentinelPool, forced_primary_host, settings_of, text_of
+from .redis_py import Pool, Sentinel, SentinelPool, address_source, forced_primary_host, settings_of, text_of
 from .resp import Address, Link, Reply, packed, pipeline, split
 
 # Right after a promotion, the sentinel that leads the failover publishes on the first channel and the others on the
@@ -131,6 +131,20 @@ class SentinelRoute(DirectRoute):
         holders = await pipeline(link, [("GET", key) for key in keys], self.reply_timeout)
         missed = [releases[token] for token in holders if isinstance(token, bytes) and token in releases]
         await pipeline(link, missed, self.reply_timeout)
+
+    # ---- the client's own connections ----
+
+    def is_customized(self) -> bool:
+        pool, manager = self.pool(), self._manager
+        return (
+            super().is_customized()
+            or is_customized(manager)
+            or (pool is not None and is_customized(address_source(pool)))
+            or not all(is_library_code(getattr(each, "sentinel_masters", None)) for each in manager.sentinels)
+        )
+
+    def _copy_pool(self, copies: Copies, pool: Pool, link: Link) -> Pool:
+        return copies.of_pool(pool, self._copy_manager(copies, self._primaries[link.address].reported))
 
     # ---- finding the primary ----
 

@@ -1,0 +1,104 @@
+"""Prove that the lock connection and a customized client's own connections reach the same data.
+
+The lock connection is opened from the pool's arguments, so it bypasses whatever else a pool or a Sentinel object does.
+On another server or database, a lock would not exclude redis-py's, nor that of a process with a plain client.
+
+The client's side writes an expiring key, and ours deletes it. The other direction would accept a client that is
+connected to a replica. No lock is granted while the outcome is unknown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import secrets
+import sys
+import weakref
+
+from .._keys import scratch_key
+from .._transport.base import Route
+from .._transport.errors import is_outage, with_message
+from .._transport.redact import hidden
+from .._transport.redis_py import library_of, settings_of, text_of
+from .._transport.resp import ErrorReply, Link, pipeline
+
+PROOF_KEY_TTL = 10.0  # seconds; the key is normally deleted at once
+
+_CANNOT_VERIFY = "cannot verify that the client's customized connections reach the same data as locks"
+_REMEDY = (
+    "Give locks a client with a plain ConnectionPool whose arguments name the server and the database. "
+    "To translate the addresses of Sentinel, override Sentinel.discover_master"
+)
+
+_proven_pools: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()  # by id()
+
+
+class Proof:
+    """The proof for a session's pool. It is made once per pool, and never for a stock client.
+
+    Args:
+        route: The transport to the server.
+        pool: The client's pool, or a cluster node.
+    """
+
+    def __init__(self, route: Route, pool: object) -> None:
+        self._route, self._pool = route, weakref.ref(pool)
+        is_needed = id(pool) not in _proven_pools and route.is_customized()
+        # That of the first caller, because overrides may read context variables. None if there is nothing to prove.
+        self._context = contextvars.copy_context() if is_needed else None
+
+    async def require(self, link: Link, name: str) -> None:
+        """Return if a new connection may be used for locks.
+
+        Args:
+            link: The connection.
+            name: The name of any lock on this server, since ACL permissions may depend on the key.
+
+        Raises:
+            TypeError: The client reaches other data, or its overrides have raised an exception of their own.
+            Exception: The client library's error, if the outcome is unknown.
+        """
+        route, context = self._route, self._context
+        if context is None:
+            return
+        key = scratch_key(route.probe(name)[0], secrets.randbits(64), route.is_cluster)
+        written = await self._set(context, link, key, "PX", str(round(PROOF_KEY_TTL * 1000)))
+        (deleted,) = await pipeline(link, [("DEL", key)], route.reply_timeout)
+        if isinstance(deleted, Exception):
+            raise route.no_reply_error("DEL", type(deleted))
+        if isinstance(deleted, ErrorReply):
+            # The slot has moved or is migrating. Equal redirects come from one cluster, and locks follow them.
+            if deleted.startswith(("MOVED ", "ASK ")) and str(written).endswith(deleted.partition(" ")[2]):
+                return
+            raise route.server_error(deleted)
+        if isinstance(written, Exception):
+            raise written
+        if deleted == 1:
+            self._context = None
+            if (pool := self._pool()) is not None:
+                _proven_pools[id(pool)] = pool
+            return
+        # The key may have expired or been lost in a failover. This checks that, and removes it.
+        found = await self._set(context, link, key, "PX", "1", "XX")
+        if isinstance(found, Exception):
+            raise found
+        if found is None:
+            raise route.errors.ConnectionError(f"{_CANNOT_VERIFY}: the test key has disappeared")
+        raise TypeError(
+            "the client's own connections reach other data than the lock connection, which bypasses overrides in the "
+            f"pool, the Sentinel object and the sending of commands. {_REMEDY}"
+        )
+
+    async def _set(self, context: contextvars.Context, link: Link, key: str, *options: str) -> object:
+        """Send SET as the client. Return the reply, or the exception for the caller."""
+        # Text stays text, for a connection class that prepends a prefix.
+        command = "SET", key if key.isascii() else key.encode(errors="surrogateescape"), "proof", *options
+        handled = sys.exc_info()[1]
+        try:
+            return await context.run(asyncio.Task, self._route.send_as_client(link, command))
+        except Exception as error:
+            failure = hidden(error, [text_of(settings_of(self._pool()).get("password") or "")], handled)
+        text = self._route.redact(str(failure))
+        if not library_of(type(failure)) and not is_outage(failure):
+            return TypeError(f"{_CANNOT_VERIFY} ({type(failure).__name__}: {text}). {_REMEDY}")
+        return with_message(failure, f"{_CANNOT_VERIFY}: {text}", self._route.errors.ConnectionError)
