@@ -218,6 +218,40 @@ def test_a_failing_override_is_named_and_shows_no_password(run, nat, kind, key):
 
 
 @each_kind
+@pytest.mark.parametrize("translates", [False, True])
+@pytest.mark.parametrize("method", ["get_master_address", "check_master_state"])
+def test_other_overrides_are_verified(run, nat, kind, translates, method, key):
+    module = importlib.import_module(f"{kind.module}.sentinel")
+    port = nat.announced[translates].port
+
+    class Checking(module.Sentinel):
+        def check_master_state(self, state, service_name):
+            state["port"] = port
+            return True
+
+    class Fixed(module.SentinelConnectionPool):
+        async def get_master_address(self):
+            self.master_address = HOST, port
+            return self.master_address
+
+    async def main():
+        sentinel = (Checking if method == "check_master_state" else module.Sentinel)(
+            [(HOST, nat.sentinel.port)]
+        )
+        if method == "get_master_address" and not kind.is_sync:
+            client = sentinel.master_for("main", connection_pool_class=Fixed)
+        else:
+            client = sentinel.master_for("main")
+        if method == "get_master_address" and kind.is_sync:  # its connections do not ask the pool itself
+            client.connection_pool.proxy.get_master_address = lambda: (HOST, port)
+        with pytest.raises(TypeError, match="discover_master") if translates else contextlib.nullcontext():
+            await kind.lock_once(client, key)
+        await close(client)
+
+    run(main)
+
+
+@each_kind
 def test_a_connect_hook_may_print_its_connection(run, nat, kind, key):
     seen = []
 
