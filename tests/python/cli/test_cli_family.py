@@ -6,10 +6,11 @@ import json
 import pytest
 import redis.asyncio
 from support.clusters import SLOTS, call
+from support.protected import end_grace_period
 from support.servers import HOST, running_server
 from support.waiting import aeventually, eventually
 
-from aioredlock_c import LockLostError, ReadWriteLock, Semaphore
+from aioredlock_c import Lock, LockLostError, ReadWriteLock, Semaphore, protect_locks
 from aioredlock_c.__main__ import main as command_line
 
 
@@ -178,5 +179,26 @@ def test_unreadable_readers_are_an_error(standalone, capsys):
         async with site.lock().read:
             status, out, err = await site.cli("who", "doc", url=url)
         assert (status, out) == (2, "") and "cannot list the readers" in err
+
+    site.run(main)
+
+
+def test_the_keys_of_protect_locks_are_not_locks(site):
+    keys = ["arl-term:v2:{0}" if site.is_cluster else "arl-term:v2", "arl-term"]
+    for key in keys:
+        end_grace_period(site.server, key)
+
+    async def main():
+        client = site.client()
+        protect_locks(client, replicas=0)
+        async with Lock(client, site.name):
+            pass
+        before = {key: site.db.get(key) for key in site.db.keys()}
+        assert before.keys() == {*keys, f"{keys[0]}:settings"}
+        assert (await site.cli("who", "--json"))[:2] == (1, "[]\n")
+        for key in before:
+            for arguments in ["who"], ["release", "--force"], ["release", "--force", "--exact"]:
+                assert (await site.cli(*arguments, key))[:2] == (1, "nobody\n")
+        assert {key: site.db.get(key) for key in site.db.keys()} == before
 
     site.run(main)
