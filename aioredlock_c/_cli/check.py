@@ -8,10 +8,12 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
 
 from redis.asyncio import Redis
-from redis.exceptions import RedisError
+from redis.exceptions import NoPermissionError, RedisError
 
 from .._keys import queue_key
+from . import trials
 from .database import Database
+from .facts import listed_replicas, read_facts
 from .findings import (
     ASK_THE_SERVER,
     Finding,
@@ -22,22 +24,25 @@ from .findings import (
     judge_replicas,
     judge_server,
     recommend_protection,
+    with_advice,
+    with_server_count,
 )
 from .node import Node
 from .output import EXIT_OK, escape
-from .trials import Trials, read_facts
+from .protection_trial import try_protection
+from .scratch import Scratch
 
 EXIT_NOT_FIT = 1
 
 
 @dataclass(slots=True)
 class _Primary:
-    """What has been found about one primary. `trials` is None unless locks work there."""
+    """What has been found about one primary. `scratch` is None unless locks work there."""
 
     address: str | None
     findings: list[Finding] = field(default_factory=list)
     replicas: Replicas | None = None
-    trials: Trials | None = None
+    scratch: Scratch | None = None
 
     def add(self, finding: Finding) -> Status:
         self.findings.append(replace(finding, node=self.address))
@@ -51,19 +56,9 @@ class _Primary:
         except (RedisError, OSError) as error:
             if not database.is_cluster:
                 raise
-            self.trials = None
+            self.scratch = None
             message = f"the node could not be checked ({database.describe(error)})"
             self.add(Finding("server", Status.FAIL, message, "make it reachable with the same credentials"))
-
-
-async def _listed_replicas(node: Node) -> int | None:
-    """Count a cluster node's replicas, including those that are down."""
-    table = await node.attempt("CLUSTER", "NODES")
-    if not isinstance(table, bytes):
-        return None
-    rows = [line.split()[:4] for line in table.splitlines()]
-    own_ids = {node_id for node_id, _, flags, _ in rows if b"myself" in flags}
-    return sum(primary_id in own_ids for *_, primary_id in rows)
 
 
 async def _examine(database: Database, node: Node, address: str | None, name: str | None) -> _Primary:
@@ -73,14 +68,12 @@ async def _examine(database: Database, node: Node, address: str | None, name: st
         if primary.add(judge_server(facts)) is Status.FAIL:
             return primary
         primary.add(judge_eviction(facts))
-        trials = Trials(database, node, name)
-        if primary.add(await trials.locking()) is Status.OK:
-            primary.trials = trials
-            primary.add(await trials.queue())
-            primary.add(await trials.fencing())
-        primary.replicas = count_replicas(
-            facts, await _listed_replicas(node) if database.is_cluster else None
-        )
+        scratch = Scratch(database, node, name)
+        if primary.add(await trials.locking(scratch)) is Status.OK:
+            primary.scratch = scratch
+            for trial in trials.queue, trials.fencing, trials.read_write, trials.semaphore:
+                primary.add(await trial(scratch))
+        primary.replicas = count_replicas(facts, await listed_replicas(node) if database.is_cluster else None)
         primary.add(judge_replicas(primary.replicas))
     return primary
 
@@ -101,6 +94,8 @@ async def _cluster_finding(database: Database) -> Finding:
             return Finding("cluster", Status.FAIL, message, "allow +cluster|slots +command +asking")
     if missing := database.count_unknown_slots():
         return Finding("cluster", Status.FAIL, f"slots without a primary: {missing:,}", "assign all slots")
+    if isinstance(await database.seed.attempt("ASKING"), NoPermissionError):
+        return Finding("cluster", Status.WARNING, "locks do not work while their slot moves", "allow +asking")
     return Finding("cluster", Status.OK, "every slot has a primary")
 
 
@@ -108,20 +103,24 @@ async def _protection_findings(database: Database, primaries: list[_Primary]) ->
     """Find one value of `replicas` for all primaries, because a cluster client has only one."""
     shards = [primary.replicas for primary in primaries if primary.replicas]
     required = max((shard.majority for shard in shards), default=0)
-    problems = []
+    problems: list[Finding] = []
+    limitations: list[Finding] = []
     for primary in primaries:
         with primary.reporting_errors(database):
-            if primary.trials and (problem := await primary.trials.protection_problem(required)):
-                problems.append(replace(problem, node=primary.address))
+            if primary.scratch and (finding := await try_protection(primary.scratch, required)):
+                (problems if finding.replicas is None else limitations).append(
+                    replace(finding, node=primary.address)
+                )
     if problems:
-        return problems
-    if not primaries or not all(primary.trials for primary in primaries):
+        return [with_server_count(problem, shards) for problem in problems]
+    if not primaries or not all(primary.scratch for primary in primaries):
         message = "protect_locks() could not be tried"
         return [Finding("protection", Status.UNKNOWN, message, "resolve the other findings first")]
     if len(shards) < len(primaries):
         message = "the arguments of protect_locks() depend on the replicas"
         return [Finding("protection", Status.UNKNOWN, message, ASK_THE_SERVER)]
-    return [recommend_protection(required, shards)]
+    advice = with_server_count(recommend_protection(required, shards), shards)
+    return [with_advice(limitation, advice) for limitation in limitations] or [advice]
 
 
 async def _findings(database: Database, name: str | None) -> list[Finding]:

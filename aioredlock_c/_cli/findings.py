@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 
 MIN_VERSION = 6, 2
+# With less free memory, the buffers and scripts of a few new connections can fill a server.
+MIN_FREE_SHARE, MIN_FREE_BYTES = 0.05, 1 << 20
+MAX_REPLICA_LAG = 2  # seconds without an acknowledgement, as in the script of protect_locks()
 ASK_THE_SERVER = "allow +info, or check the server itself if this is a proxy"
 
 
@@ -45,7 +48,7 @@ class Replicas:
 
     Attributes:
         known: How many it has, including those that a cluster lists although they are down.
-        online: How many are connected and have finished their first synchronization.
+        online: How many are connected, have finished their first synchronization, and respond.
         may_have_more: None is connected, but the server has recently taken part in replication.
     """
 
@@ -75,12 +78,23 @@ def judge_server(facts: Mapping[str, str]) -> Finding:
     return Finding("server", Status.OK, f"a primary, version {version}")
 
 
+def _is_nearly_full(facts: Mapping[str, str]) -> bool:
+    used, exempt, limit = (
+        int(text) if (text := facts.get(name, "")).isdecimal() else 0
+        for name in ("used_memory", "mem_not_counted_for_evict", "maxmemory")
+    )
+    return bool(used and limit) and limit - (used - exempt) < max(limit * MIN_FREE_SHARE, MIN_FREE_BYTES)
+
+
 def judge_eviction(facts: Mapping[str, str]) -> Finding:
     """Judge the eviction policy. Locks expire, so the volatile-* policies evict them too."""
     policy, remedy = facts.get("maxmemory_policy"), "set maxmemory-policy to noeviction"
     if not policy:
         return Finding("eviction", Status.UNKNOWN, "maxmemory-policy is not reported", ASK_THE_SERVER)
     if policy == "noeviction":
+        if _is_nearly_full(facts):
+            message = "maxmemory is reached or nearly reached, and a full server grants no locks"
+            return Finding("eviction", Status.WARNING, message, "free memory or raise maxmemory")
         return Finding("eviction", Status.OK, "maxmemory-policy is noeviction")
     if facts.get("maxmemory") == "0":
         return Finding(
@@ -89,12 +103,17 @@ def judge_eviction(facts: Mapping[str, str]) -> Finding:
     return Finding("eviction", Status.FAIL, f"{policy} can delete held locks when memory is full", remedy)
 
 
+def _is_online(replica: str) -> bool:
+    lag = re.search(r"\blag=(\d+)", replica)
+    return "state=online" in replica and (lag is None or int(lag[1]) <= MAX_REPLICA_LAG)
+
+
 def count_replicas(facts: Mapping[str, str], listed: int | None) -> Replicas | None:
     """Count the replicas, or return None if they are not reported. `listed` is a cluster's own count."""
     if not facts.get("connected_slaves", "").isdecimal():
         return None
     known = max(int(facts["connected_slaves"]), listed or 0)
-    online = sum("state=online" in value for name, value in facts.items() if re.fullmatch(r"slave\d+", name))
+    online = sum(_is_online(value) for name, value in facts.items() if re.fullmatch(r"slave\d+", name))
     return Replicas(known, online, not known and listed is None and facts.get("repl_backlog_active") == "1")
 
 
@@ -126,3 +145,19 @@ def recommend_protection(required: int, shards: Sequence[Replicas]) -> Finding:
     else:
         message = f"{works}; without it, a failover or a restart can give a lock two holders"
     return Finding("protection", status, message, remedy, replicas=required)
+
+
+def with_server_count(finding: Finding, shards: Sequence[Replicas]) -> Finding:
+    """Say on how many servers the value of `replicas` is based, because `check` cannot see all of them."""
+    if not shards:
+        return finding
+    count = 1 + max(shard.known for shard in shards)
+    seen = f"{count} server{'s' if count > 1 else ''}{' in the largest shard' if len(shards) > 1 else ''}"
+    rule = "unreachable and chained ones count too, and n servers need replicas=n // 2"
+    return replace(finding, message=f"{finding.message}. Saw {seen}; {rule}")
+
+
+def with_advice(limitation: Finding, advice: Finding) -> Finding:
+    """Combine a limitation with the result of `recommend_protection`, so that no "ok" contradicts it."""
+    remedy = "; ".join(filter(None, (limitation.remedy, advice.remedy)))
+    return replace(limitation, message=f"{limitation.message}. Otherwise, {advice.message}", remedy=remedy)

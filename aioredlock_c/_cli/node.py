@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from typing import NamedTuple, TypeAlias, TypeVar
@@ -48,6 +49,13 @@ def redirect_in(reply: Reply) -> Redirect | None:
     return None
 
 
+def is_not_served(reply: Reply) -> bool:
+    """Return whether the reply says that another cluster node, or none, serves the key."""
+    return redirect_in(reply) is not None or (
+        isinstance(reply, exceptions.RedisError) and "not served" in str(reply)
+    )
+
+
 class Node:
     """A private connection that returns replies unconverted and never repeats a command.
 
@@ -63,6 +71,7 @@ class Node:
                 connection_class = Connection
             options.update(host=address[0] or options.get("host", "localhost"), port=address[1])
         self._connection = connection_class(**options)
+        self.socket_timeout: float = self._connection.socket_timeout or math.inf
         # twemproxy disconnects on CLIENT SETINFO. The constructor arguments that turn it off differ between
         # versions of redis-py, and some are deprecated; every version's handshake checks these attributes.
         for attribute in ("lib_name", "lib_version", "driver_info"):
@@ -85,14 +94,18 @@ class Node:
 
     async def attempt(self, *command: str | bytes | int) -> Reply:
         """Send a command that may be unsupported. A disconnect, a proxy's way to refuse, counts as an error reply."""
+        return (await self.attempt_all([command]))[0]
+
+    async def attempt_all(self, commands: Sequence[Command]) -> list[Reply]:
+        """Like `attempt`, for commands that are sent together. After a disconnect, each has that error."""
         if not self._connection.is_connected:
             await self._connection.connect()  # type: ignore[no-untyped-call]
         try:
-            return (await self.pipeline([command]))[0]
+            return await self.pipeline(commands)
         except (exceptions.AuthenticationError, exceptions.BusyLoadingError):
             raise
         except exceptions.ConnectionError as error:
-            return error
+            return [error for _ in commands]
 
     async def close(self) -> None:
         """Close the connection."""

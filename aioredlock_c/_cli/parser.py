@@ -83,7 +83,7 @@ def _build_parser() -> _Parser:
     check = commands.add_parser(
         "check",
         help="check whether a server is suitable for locks",
-        description="Check the eviction policy, permissions, queueing, replicas and protect_locks(). "
+        description="Check the eviction policy, the permissions of each kind of lock, replicas and protect_locks(). "
         "Use the application's credentials. No setting is changed and no key is left.",
         epilog="Exit status: 0 suitable for locks, 1 a finding is 'fail' or 'unknown', 2 error.",
     )

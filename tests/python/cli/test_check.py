@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
-import signal
 import socket
 import subprocess
 from contextlib import ExitStack, suppress
 
 import pytest
+from checking import ALL, PASSWORD, check, user_url
+from redis.crc import key_slot
 from support import tls
 from support.clusters import SLOTS, call
 from support.proxy import Proxy
@@ -19,38 +19,13 @@ from support.servers import HOST, free_port, running_server, start_server
 from support.waiting import eventually
 
 from aioredlock_c.__main__ import main
-from aioredlock_c._cli import trials
-from aioredlock_c._cli.findings import Replicas, Status, judge_server
+from aioredlock_c._cli.findings import Replicas, Status, count_replicas, judge_eviction, judge_server
 
-PASSWORD = "sesame-42"
-ALL = "~* &* +@all"
 LOCKS = "+set +get +del +pexpire +pttl +eval +evalsha"
 QUEUE = "+hello +subscribe +publish +pubsub|numsub +lpop +rpush +lrem +lpos +lrange &arl:*"
+EXTRAS = "+sadd +srem +srandmember +time +zadd +zscore +zrangebyscore +hget +hset +hdel"
 NO_LOCKS = {"permissions": "fail", "protection": "unknown"}
 NO_INFO = {"eviction": "unknown", "replicas": "unknown", "protection": "warning"}
-
-
-class Report:
-    def __init__(self, findings):
-        self.findings = findings
-        self.problems = {each["check"]: each["status"] for each in findings if each["status"] != "ok"}
-
-    def __getitem__(self, check):
-        return next(each for each in self.findings if each["check"] == check)
-
-
-@pytest.fixture
-def check(capsys):
-    def run(url, *name):
-        status = main(["check", *name, "--json", "--url", url])
-        out, err = capsys.readouterr()
-        findings = json.loads(out)
-        assert not err and PASSWORD not in out
-        assert status == any(each["status"] in ("fail", "unknown") for each in findings)
-        assert all(bool(each["remedy"]) == (each["status"] != "ok") for each in findings)
-        return Report(findings)
-
-    return run
 
 
 @pytest.fixture(scope="module")
@@ -65,12 +40,11 @@ def start(any_server):
         yield lambda *options: stack.enter_context(running_server(any_server.kind, *options))
 
 
-def user_url(server, rules):
-    call(server, "ACL SETUSER", "app", "reset", "on", f">{PASSWORD}", "resetchannels", *rules.split())
-    return f"redis://app:{PASSWORD}@{HOST}:{server.port}"
+def warnings(*checks):
+    return dict.fromkeys(checks, "warning")
 
 
-def test_a_default_server_is_fit_by_every_kind_of_url(check, private, tmp_path):
+def test_a_default_server_is_fit_by_every_kind_of_url(private, tmp_path):
     for url in (private.unix_url, f"valkey://{HOST}:{private.port}/3?protocol=3&decode_responses=1"):
         report = check(url)
         assert not report.problems and report["protection"]["replicas"] == 0
@@ -83,14 +57,25 @@ def test_a_default_server_is_fit_by_every_kind_of_url(check, private, tmp_path):
 def test_the_text_has_one_line_per_finding(private, capsys):
     assert main(["check", "--url", user_url(private, f"{ALL} -lpos")]) == 0
     lines = capsys.readouterr().out.splitlines()
-    checks = ["server", "eviction", "permissions", "queue", "fencing", "replicas", "protection"]
+    checks = [
+        "server",
+        "eviction",
+        "permissions",
+        "queue",
+        "fencing",
+        "read-write",
+        "semaphore",
+        "replicas",
+        "protection",
+    ]
     assert [line.split()[1] for line in lines] == checks
     assert lines[3].startswith("warning") and "+lpos" in lines[3].partition("Remedy:")[2]
 
 
-def test_existing_keys_are_neither_read_nor_written(check, start):
+def test_the_keys_of_the_lock_are_neither_read_nor_written(start):
     server = start()
-    admin, data = server.admin(), dict.fromkeys(["arl-term", "job", "job:arl-queue", "job:arl-fence"], "x")
+    suffixes = "arl-queue", "arl-fence", "arl-readers", "arl-turn", "permit-1", "arl-board-9"
+    admin, data = server.admin(), dict.fromkeys(["job", *(f"job:{each}" for each in suffixes)], "x")
     admin.mset(data)
     settings = admin.config_get()
     with admin.monitor() as monitor:
@@ -99,35 +84,37 @@ def test_existing_keys_are_neither_read_nor_written(check, start):
         commands = list(iter(lambda: monitor.next_command()["command"], "ECHO end"))
     # A script's text ends with a newline; its own commands are listed separately.
     named = [each for each in commands if data.keys() & each.rpartition("\\n")[2].split()]
-    assert named == ["EVAL return 0 1 arl-term"]
+    assert named and all(each.startswith("EVAL return 0 ") for each in named)
     assert {key: admin.get(key) for key in admin.keys()} == data and admin.config_get() == settings
 
 
-@pytest.mark.slow
-def test_a_disconnect_leaves_no_key(check, start):
+def test_a_disconnect_leaves_no_key(start):
     server = start()
     with Proxy(HOST, server.port) as proxy:
         check(proxy.url)
-        scripts = [request.verb for request in proxy.requests if request.words[0] == b"EVAL"]
-        for index, verb in enumerate(scripts):
-            cut = proxy.cut_at(verb, 0, skip=scripts[:index].count(verb), fin=True)
+        scripts = [request for request in proxy.requests if request.words[0] == b"EVAL"]
+        for index, script in enumerate(scripts):
+            if script.words[3].endswith(b":sample"):  # many, and they only read
+                continue
+            skip = sum(each.verb == script.verb for each in scripts[:index])
+            cut = proxy.cut_at(script.verb, 0, skip=skip, fin=True)
             assert check(proxy.url).problems
             assert cut.done.wait(10) and not server.admin().keys()
 
 
-def test_permissions(check, private):
+def test_permissions(private):
     cases = [
-        (f"~job* ~arl-term {LOCKS} {QUEUE} +info +time", {}),
-        (f"~job* {LOCKS}", NO_INFO | {"queue": "warning", "fencing": "warning"}),
+        (f"~job* ~arl-term* {LOCKS} {QUEUE} {EXTRAS} +info", {}),
+        (f"~job* {LOCKS}", NO_INFO | warnings("queue", "fencing", "read-write", "semaphore")),
+        (f"~job* {LOCKS} +info", warnings("queue", "fencing", "read-write", "semaphore", "protection")),
         (f"{ALL} -@dangerous", NO_INFO),
         (f"{ALL} -info", {"replicas": "unknown", "protection": "warning"}),
-        (f"{ALL} -time", {"fencing": "warning", "protection": "warning"}),
+        (f"{ALL} -time", warnings("fencing", "semaphore", "protection")),
         (f"{ALL} -wait -config", {}),
         ("~job* &* +@all", {"protection": "warning"}),
         ("~* +@all", {"queue": "warning"}),
         ("~other* &* +@all", NO_LOCKS),
         ("-@all", NO_INFO | NO_LOCKS),
-        *((f"{ALL} -{verb}", {"queue": "warning"}) for verb in ("subscribe", "publish", "lpop", "lrem")),
     ]
     for rules, problems in cases:
         assert check(user_url(private, rules), "job").problems == problems, rules
@@ -147,7 +134,7 @@ def test_permissions(check, private):
         ("INFO CONFIG HELLO", NO_INFO | {"server": "unknown", "queue": "warning"}),
     ],
 )
-def test_renamed_commands(check, start, commands, problems):
+def test_renamed_commands(start, commands, problems):
     server = start(
         *(word for name in commands.split() for word in ("--rename-command", name, f"hidden-{name}"))
     )
@@ -163,9 +150,22 @@ def test_renamed_commands(check, start, commands, problems):
         ("--min-replicas-to-write 1", "permissions", "fail", "min-replicas-to-write"),
     ],
 )
-def test_settings(check, start, options, subject, status, remedy):
+def test_settings(start, options, subject, status, remedy):
     finding = check(start(*options.split()).url)[subject]
     assert finding["status"] == status and remedy in finding["remedy"]
+
+
+def test_a_nearly_full_server_is_a_warning():
+    facts = {"maxmemory_policy": "noeviction", "maxmemory": "1000000000", "used_memory": "960000000"}
+    for change in {}, {"maxmemory": "2000000", "used_memory": "1500000"}:
+        assert judge_eviction(facts | change).status is Status.WARNING
+    for change in {"maxmemory": "0"}, {"mem_not_counted_for_evict": "500000000"}, {"used_memory": "?"}:
+        assert judge_eviction(facts | change).status is Status.OK
+
+
+def test_an_unresponsive_replica_is_not_online():
+    lines = {f"slave{lag}": f"port=1,state=online,offset=7,lag={lag}" for lag in (0, 2, 3)}
+    assert count_replicas({"connected_slaves": "3", **lines}, None) == Replicas(known=3, online=2)
 
 
 def test_versions_and_majorities():
@@ -174,33 +174,8 @@ def test_versions_and_majorities():
     assert [Replicas(count, count).majority for count in range(5)] == [0, 1, 1, 2, 2]
 
 
-def test_replicas(check, start, monkeypatch):
-    monkeypatch.setattr(trials, "WAIT_ATTEMPTS", 200)
-    primary, replicas = start("--repl-diskless-sync", "no"), []
-    for problems in {"protection": "warning"}, {}:
-        replicas.append(start("--replicaof", HOST, str(primary.port), "--replica-read-only", "no"))
-        eventually(lambda: call(primary, "INFO").count("state=online") == len(replicas), 30)
-        report = check(primary.url)
-        assert report.problems == problems and report["protection"]["replicas"] == 1
-
-    assert str(primary.port) in check(replicas[0].url)["server"]["remedy"]
-    assert check(user_url(replicas[0], f"{ALL} -@dangerous"))["server"]["status"] == "fail"
-    assert check(user_url(primary, f"{ALL} -wait"))["protection"]["remedy"] == "allow +wait"
-
-    monkeypatch.setattr(trials, "WAIT_ATTEMPTS", 1)
-    for replica in replicas:
-        replica.process.send_signal(signal.SIGSTOP)
-        os.waitpid(replica.process.pid, os.WUNTRACED)
-    assert "0 of 1" in check(primary.url)["protection"]["message"]
-
-    for replica in replicas:
-        replica.stop()
-    eventually(lambda: "connected_slaves:0" in call(primary, "INFO"), 30)
-    assert check(primary.url).problems == {"replicas": "warning", "protection": "warning"}
-
-
 @pytest.mark.slow
-def test_a_cluster(check, start, monkeypatch):
+def test_a_cluster(start):
     # The long node timeout keeps the cluster up when a node is stopped, or the machine is slow.
     options = "--cluster-enabled yes --cluster-node-timeout 600000 --repl-diskless-sync no".split()
     nodes = first, second, replica = [start(*options) for _ in range(3)]
@@ -222,20 +197,40 @@ def test_a_cluster(check, start, monkeypatch):
         report = check(url, "job")
         assert not report.problems and examined(report) == {first.port, second.port}
     assert examined(check(second.url, "{b}")) == {first.port}
-    assert check(first.url, "a}b").problems == {"queue": "warning"}
+    assert check(first.url, "a}b").problems == warnings("queue", "fencing", "read-write", "semaphore")
+    assert check(user_url(first, f"{ALL} -asking"), "{b}").problems == warnings("cluster")
     assert check(user_url(first, f"{ALL} -cluster")).problems == {"cluster": "fail", "protection": "unknown"}
+
+    # Each node has its own term keys: the first candidates that it serves.
+    for pattern in "arl-term:v2:{{{}}}", "arl-term:{}":
+        keys = [pattern.format(number) for number in range(16)]
+        for node in first, second:
+            used, unused, *_ = (
+                key for key in keys if (key_slot(key.encode()) < SLOTS // 2) == (node is first)
+            )
+            node.admin().set(unused, "data")
+            assert not check(first.url).problems
+            node.admin().set(used, "data")
+            finding = check(first.url)["protection"]
+            assert (
+                finding["node"] == f"{HOST}:{node.port}" and f"{used} holds other data" in finding["message"]
+            )
+            node.admin().flushall()
 
     slot = call(first, "CLUSTER KEYSLOT", "b")
     call(first, "CLUSTER SETSLOT", slot, "MIGRATING", call(second, "CLUSTER MYID"))
     assert check(first.url, "{b}")["permissions"]["status"] == "unknown"
     call(first, "CLUSTER SETSLOT", slot, "STABLE")
 
-    monkeypatch.setattr(trials, "WAIT_ATTEMPTS", 1)
     call(replica, "CLUSTER REPLICATE", call(first, "CLUSTER MYID"))
     eventually(lambda: "state=online" in call(first, "INFO"), 30)
     eventually(lambda: "master_link_status:up" in call(replica, "INFO"), 30)
-    lacking = [each["node"] for each in check(replica.url).findings if "0 of 1 replicas" in each["message"]]
-    assert f"{HOST}:{second.port}" in lacking
+    lacking = {
+        each["node"]: each["message"]
+        for each in check(replica.url).findings
+        if "0 of 1 replicas" in each["message"]
+    }
+    assert "2 servers in the largest shard" in lacking[f"{HOST}:{second.port}"]
     assert not first.admin().keys() and not second.admin().keys()
 
     second.stop()
@@ -244,7 +239,7 @@ def test_a_cluster(check, start, monkeypatch):
 
 
 @pytest.mark.skipif(not shutil.which("nutcracker"), reason="twemproxy is not installed")
-def test_behind_twemproxy(check, start, tmp_path):
+def test_behind_twemproxy(start, tmp_path):
     server, port, config = start(), free_port(), tmp_path / "proxy.yml"
     config.write_text(
         f"a:\n  listen: {HOST}:{port}\n  redis: true\n  servers:\n   - {HOST}:{server.port}:1\n"

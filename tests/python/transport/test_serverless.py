@@ -415,7 +415,7 @@ def test_check_agrees_with_the_locks(proxy, reason, capsys):
 
 def test_check_reports_an_acl_that_hides_the_other_shards(cluster, proxy, capsys):
     for server in cluster.primaries:
-        keys = "~arl-check:*", "~{arl-check:*", "~arl-term:?"
+        keys = "~arl-check:*", "~{arl-check:*", "~arl-term:v2:*"
         call(server, "ACL SETUSER", "checker", "on", ">secret", "+@all", "&*", *keys)
     command_line(["check", "--json", "--url", proxy.url.replace("//", "//checker:secret@")])
     findings = {each["check"]: each for each in json.loads(capsys.readouterr().out)}
