@@ -11,7 +11,7 @@ from redis.exceptions import NoPermissionError, RedisError
 from .. import _core
 from .._keys import LEGACY_TERM_KEY, TERM_KEY, cluster_term_key, legacy_cluster_term_key, tagged_term_key
 from .._session import shards
-from .._session.term_key import _CANDIDATE_BATCHES
+from .._session.term_key import CANDIDATE_BATCHES
 from .findings import Finding, Status
 from .node import Reply, expect, is_not_served
 from .scratch import Scratch
@@ -100,7 +100,7 @@ async def _term_keys(scratch: Scratch) -> tuple[bytes, bytes]:
 
 
 async def _first_served(scratch: Scratch, key_of: Callable[[int], bytes]) -> bytes | None:
-    for numbers in _CANDIDATE_BATCHES:
+    for numbers in CANDIDATE_BATCHES:
         keys = [key_of(number) for number in numbers]
         for key, reply in zip(
             keys, await scratch.node.attempt_all([("PTTL", key) for key in keys]), strict=True

@@ -13,8 +13,7 @@ from .._log import log
 from .._transport.base import Route
 from .._transport.resp import Link, pipeline
 from .protection import Protection
-
-MAX_TERM_KEYS = 1024  # that are candidates on a cluster
+from .term_key import CANDIDATE_BATCHES
 
 # Returns the values of the client that connected before, and the number of replicas that are online.
 EXCHANGE_SETTINGS = """\
@@ -41,7 +40,7 @@ def term_keys_of(route: Route) -> list[str]:
         return [TERM_KEY.decode(), LEGACY_TERM_KEY.decode()]
     keys: list[str] = []
     for key_of in cluster_term_key, legacy_cluster_term_key:
-        candidates = (key_of(number).decode() for number in range(MAX_TERM_KEYS))
+        candidates = (key_of(number).decode() for number in itertools.chain(*CANDIDATE_BATCHES))
         keys += itertools.islice(filter(route.serves, candidates), 1)
     return keys
 

@@ -12,7 +12,7 @@ from .._transport.base import Route
 from .._transport.resp import Address, ErrorReply, Link, pipeline
 from .shards import require_one_shard
 
-_CANDIDATE_BATCHES = (range(16), range(16, 128), range(128, 1024))
+CANDIDATE_BATCHES = (range(16), range(16, 128), range(128, 1024))  # the numbers of a cluster's term keys
 
 
 def term_command(term_key: bytes, replicas: int) -> tuple[object, ...]:
@@ -63,7 +63,7 @@ async def _choose(link: Link, route: Route) -> bytes:
 
 
 async def _choose_on_cluster(link: Link, route: Route, name: str) -> bytes:
-    for numbers in _CANDIDATE_BATCHES:
+    for numbers in CANDIDATE_BATCHES:
         keys = [cluster_term_key(number) for number in numbers]
         for key, error in zip(keys, await _errors_of(link, route, keys), strict=True):
             # The first lock reports other errors, such as a missing permission.
