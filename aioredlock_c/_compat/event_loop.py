@@ -12,8 +12,8 @@ import sys
 import types
 import weakref
 from asyncio.selector_events import BaseSelectorEventLoop
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
-from typing import TypeVar
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
+from typing import TYPE_CHECKING, TypeVar
 
 if sys.version_info >= (3, 11):
     from asyncio import Timeout
@@ -21,6 +21,9 @@ if sys.version_info >= (3, 11):
 else:
     from async_timeout import Timeout
     from async_timeout import timeout as timeout
+
+if TYPE_CHECKING:
+    from _typeshed import FileDescriptorLike
 
 T = TypeVar("T")
 
@@ -107,6 +110,27 @@ class QuietEventLoop(asyncio.SelectorEventLoop, _QuietConstructor):
     A log handler that takes a synchronous lock needs the I/O thread's loop, so creating that loop would recurse
     without end. asyncio's private attributes are set only if the record would be logged.
     """
+
+
+class SelectorWrapper(selectors.BaseSelector):
+    """The base of a selector that changes only how another one waits."""
+
+    def __init__(self, selector: selectors.BaseSelector) -> None:
+        self._selector = selector
+
+    def register(
+        self, fileobj: FileDescriptorLike, events: int, data: object = None
+    ) -> selectors.SelectorKey:
+        return self._selector.register(fileobj, events, data)
+
+    def unregister(self, fileobj: FileDescriptorLike) -> selectors.SelectorKey:
+        return self._selector.unregister(fileobj)
+
+    def get_map(self) -> Mapping[FileDescriptorLike, selectors.SelectorKey]:
+        return self._selector.get_map()
+
+    def close(self) -> None:
+        self._selector.close()
 
 
 # ---- loop shutdown ----

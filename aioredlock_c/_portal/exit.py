@@ -6,6 +6,7 @@ import threading
 import weakref
 from asyncio import sleep  # applications' tests replace asyncio.sleep
 
+from .._compat import gevent
 from .._log import log
 from .._primitives.hold import KeyHold
 from .call import cancel_pending
@@ -25,11 +26,11 @@ def release_at_exit(hold: KeyHold) -> None:
 
 async def _release_unused() -> None:
     """A daemon thread works until the process ends, so whatever it may be using is left to expire."""
-    main = threading.main_thread()
+    main = gevent.main_idents()
     others = [
         each
         for each in threading.enumerate()
-        if each is not main and not each.name.startswith("aioredlock_c")
+        if each.ident not in main and not each.name.startswith("aioredlock_c")
     ]
     if all(
         thread.daemon for thread in others
@@ -41,7 +42,7 @@ async def _release_unused() -> None:
         hold = reference()
         if hold is None or hold.remaining() == 0:
             continue
-        if hold.thread == main.ident or (hold.thread is None and not hold.in_block and not others):
+        if hold.thread in main or (hold.thread is None and not hold.in_block and not others):
             log.warning(
                 "lock %r was never released; releasing it because the program is exiting. "
                 "Call release() or use a `with` block",

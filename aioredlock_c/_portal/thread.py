@@ -14,7 +14,7 @@ import sys
 import threading
 from asyncio import sleep  # applications' tests replace asyncio.sleep
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from .. import _process
 from .._background.loop import BackgroundLoop
@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 EXIT_TIMEOUT = 1.0  # seconds for the exit callbacks and pending releases together
 DRAIN_POLL_INTERVAL = 0.002  # seconds
 
+_NAME = "aioredlock_c sync"
+_Thread: TypeAlias = gevent.NativeThread | threading.Thread
+
 
 class _State(enum.Enum):
     SERVING = enum.auto()  # a thread runs the loop, or is about to
@@ -38,38 +41,73 @@ class _State(enum.Enum):
     ABANDONED = enum.auto()  # the loop belongs to the parent process
 
 
+class _NativeLoop(gevent.NativeThreadLoop, BackgroundLoop):
+    pass
+
+
 class _IOThread:
-    """The event loop and the thread that currently runs it."""
+    """The event loop and the thread that currently runs it: a greenlet if `greenlet_selector` allows that."""
 
     def __init__(self) -> None:
-        self._selector = gevent.cooperative_selector()
-        self.loop = BackgroundLoop(self._selector)
+        cooperative = gevent.greenlet_selector()
+        # The system thread on which this one is a greenlet.
+        self._host = None if cooperative is None else gevent.native_ident()
+        if cooperative is None:
+            self._selector = gevent.native_selector()
+            self.loop: BackgroundLoop = _NativeLoop(self._selector)
+        else:
+            self._selector = gevent.HidingSelector(cooperative)
+            self.loop = BackgroundLoop(self._selector)
         self.state = _State.SERVING
-        self.ident: int | None = None  # of the thread or greenlet, while it runs the loop
-        self._thread: threading.Thread | None = None
+        self._get_ident = gevent.native_ident if cooperative is None else threading.get_ident
+        self._ident: int | None = None  # of the thread or greenlet, while it runs the loop
+        self._thread: _Thread | None = None
         self._running = gevent.native_lock()
+
+    def is_current(self) -> bool:
+        """Return whether the caller is this thread."""
+        return self._ident == self._get_ident()
+
+    def latch(self) -> gevent.Latch:
+        """Create a latch for the caller to wait on, which this thread releases."""
+        if self._host is None or self._host != gevent.native_ident():
+            return gevent.caller_latch()
+        lock = threading.Lock()  # patched, and cheaper between two greenlets of one hub
+        lock.acquire()
+        return lock
+
+    def exit_latch(self) -> gevent.Latch:
+        """Like `latch`, but the application's greenlets stay suspended if this thread can work without them."""
+        return gevent.native_latch() if self._host is None else self.latch()
 
     def start(self) -> None:
         """Make sure that a thread runs the loop. If several start at once, all but one end."""
         self.state = _State.SERVING
-        if not self.loop.is_running():
-            start_thread(threading.Thread(target=self._run, name="aioredlock_c sync", daemon=True))
+        if self.loop.is_running():
+            return
+        thread: _Thread
+        if self._host is None:
+            thread = gevent.NativeThread(lambda: self._run(thread), _NAME)
+            thread.start()
+        elif self._host == gevent.native_ident():  # else the host starts it, or is about to
+            thread = threading.Thread(target=lambda: self._run(thread), name=_NAME, daemon=True)
+            start_thread(thread)
 
     def pause(self) -> None:
         """End the thread and keep the loop."""
         self.state = _State.PAUSED
         self.loop.call_soon_threadsafe(self.loop.stop)
-        if self._thread is not None and not on_io_thread():
+        if self._thread is not None and not self.is_current():
             self._thread.join(_process.JOIN_TIMEOUT)
 
-    def _run(self) -> None:
+    def _run(self, thread: _Thread) -> None:
         # Check again after the release: a thread that started just before it has given up.
         while self.state is _State.SERVING and self._running.acquire(blocking=False):
-            self._thread, self.ident = threading.current_thread(), threading.get_ident()
+            self._thread, self._ident = thread, self._get_ident()
             while self.state is _State.SERVING:  # a stop may have been meant for the previous thread
                 with contextlib.suppress(BaseException):  # held locks depend on this thread
                     gevent.run_forever(self.loop, self._selector)
-            self.ident = None
+            self._ident = None
             self._running.release()
 
 
@@ -84,21 +122,34 @@ def io_loop() -> asyncio.AbstractEventLoop:
     Raises:
         RuntimeError: The thread cannot be started, or the interpreter has already stopped its daemon threads.
     """
-    if sys.is_finalizing():
-        raise RuntimeError(
-            "Cannot use a synchronous lock during interpreter shutdown: the I/O thread has stopped. "
-            "Use an atexit handler instead of a finalizer."
-        )
-    thread = _threads.get(_fork_generation()) or _create_thread()
+    thread = _io_thread()
     if not thread.loop.is_running():
         thread.start()
     return thread.loop
 
 
+def new_latch() -> gevent.Latch:
+    """Create a latch on which the caller waits for the I/O thread, while other greenlets run.
+
+    Raises:
+        RuntimeError: See `io_loop`.
+    """
+    return _io_thread().latch()
+
+
+def _io_thread() -> _IOThread:
+    if sys.is_finalizing():
+        raise RuntimeError(
+            "Cannot use a synchronous lock during interpreter shutdown: the I/O thread has stopped. "
+            "Use an atexit handler instead of a finalizer."
+        )
+    return _threads.get(_fork_generation()) or _create_thread()
+
+
 def on_io_thread() -> bool:
     """Return whether the caller is the I/O thread (under gevent and eventlet, its greenlet)."""
     thread = _threads.get(_fork_generation())
-    return thread is not None and thread.ident == threading.get_ident()
+    return thread is not None and thread.is_current()
 
 
 def submit(callback: Callable[[Unpack[Args]], object], *args: Unpack[Args]) -> None:
@@ -124,7 +175,7 @@ def _create_thread() -> _IOThread:
     return thread
 
 
-async def _drain(done: threading.Event) -> None:
+async def _drain(done: gevent.Latch) -> None:
     """Run the exit callbacks and wait until the server has confirmed pending releases."""
     loop = asyncio.get_running_loop()
     for callback in _exit_callbacks:
@@ -135,7 +186,7 @@ async def _drain(done: threading.Event) -> None:
     await sleep(0)  # sessions write their commands in the next iteration
     while any(session.loop is loop and _has_pending_commands(session) for session in _sessions()):
         await sleep(DRAIN_POLL_INTERVAL)
-    done.set()
+    done.release()
 
 
 def _has_pending_commands(session: Session) -> bool:
@@ -167,10 +218,10 @@ class _IOService:
         """Drain, and keep serving: daemon threads hold their locks until the interpreter stops them."""
         if thread := _threads.get(_fork_generation()):
             leak(thread, _sessions())
-            done = threading.Event()
+            done = thread.exit_latch()
             with contextlib.suppress(RuntimeError):  # CPython 3.12 starts no threads at exit
                 submit(lambda: leak(start_task(thread.loop, _drain(done))))
-                done.wait(EXIT_TIMEOUT)
+                done.acquire(timeout=EXIT_TIMEOUT)
 
 
 _process.register(_IOService())
