@@ -31,7 +31,8 @@ async def awaited(method: Callable[..., object], *arguments: object) -> object:
 
 async def connect(connection: SyncConnection) -> Streams:
     """Run a synchronous connection's handshake on a thread, and move its socket to the running loop."""
-    sock = await in_thread(functools.partial(_open_socket, connection), lambda unused: unused.close())
+    handshake = functools.partial(_open_socket, connection)
+    sock = await in_thread(handshake, lambda unused: unused.close(), uses_pool=False)
     if isinstance(sock, ssl.SSLSocket):
         sock = cast(socket.socket, _TlsSocket(sock))
     return await asyncio.open_connection(sock=sock)
