@@ -8,6 +8,7 @@ import weakref
 from types import FrameType
 from typing import Literal, NamedTuple, Protocol, TypeAlias
 
+from .._compat import gevent
 from .._compat.event_loop import require_loop, running_loop
 from .._compat.frames import Carrier, Scope, ThreadStack, current_stack, scope_of
 from .._core import _acquirers, _fork_generation
@@ -43,8 +44,8 @@ class Holdings:
     # Weak, so that a forgotten lock is still released when it is collected.
     _holds: weakref.WeakValueDictionary[_KeyId, InnerHold] | None = None
 
-    def __init__(self, task: asyncio.Task[object] | None = None) -> None:
-        self.ref: CallerRef = weakref.ref(self if task is None else task)
+    def __init__(self, owner: asyncio.Task[object] | gevent.Greenlet | None = None) -> None:
+        self.ref: CallerRef = weakref.ref(self if owner is None else owner)
         hash(self.ref)  # a weak reference has a hash only if that was computed while its target lived
 
     def find(self, mutex: Mutex, mode: Mode) -> InnerHold | None:
@@ -97,7 +98,8 @@ class Caller(NamedTuple):
 
 
 _of_tasks: weakref.WeakKeyDictionary[asyncio.Task[object], Holdings] = weakref.WeakKeyDictionary()
-_of_threads: dict[type, threading.local] = {}  # by class, because gevent may replace threading.local later
+_of_greenlets: weakref.WeakKeyDictionary[gevent.Greenlet, Holdings] = weakref.WeakKeyDictionary()
+_of_threads = gevent.native_local()
 
 
 def calling_task() -> Caller:
@@ -107,9 +109,11 @@ def calling_task() -> Caller:
 
 
 def calling_thread() -> Caller:
-    """Return the running thread, or the greenlet under gevent."""
-    local = _of_threads.get(threading.local) or _of_threads.setdefault(threading.local, threading.local())
-    holdings = vars(local).get("holdings") or vars(local).setdefault("holdings", Holdings())
+    """Return the running thread, or the greenlet under gevent and eventlet."""
+    if (greenlet := gevent.calling_greenlet()) is not None:
+        holdings = _of_greenlets.get(greenlet) or _of_greenlets.setdefault(greenlet, Holdings(greenlet))
+        return Caller(ThreadId(id(greenlet)), holdings)
+    holdings = vars(_of_threads).get("holdings") or vars(_of_threads).setdefault("holdings", Holdings())
     return Caller(ThreadId(threading.get_ident()), holdings)
 
 

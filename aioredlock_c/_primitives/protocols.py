@@ -10,7 +10,7 @@ from typing import NewType, Protocol, TypeAlias, TypeVar
 from .._options import WaitPolicy
 from ..exceptions import LockLostError
 
-ThreadId = NewType("ThreadId", int)  # from threading.get_ident(), so under gevent it identifies a greenlet
+ThreadId = NewType("ThreadId", int)  # from threading.get_ident(), or the id() of a greenlet
 # None: no particular task or thread is expected to release the hold.
 Owner: TypeAlias = asyncio.Task[object] | ThreadId | None
 LossCallback: TypeAlias = Callable[[LockLostError], None]
@@ -21,7 +21,11 @@ CallerRef: TypeAlias = weakref.ref[object]
 def has_ended(caller: CallerRef | None) -> bool:
     """Tell whether a task or a thread is known to have ended."""
     target = None if caller is None else caller()
-    return caller is not None and (target is None or (isinstance(target, asyncio.Future) and target.done()))
+    if target is None:
+        return caller is not None
+    return (
+        target.done() if isinstance(target, asyncio.Future) else getattr(target, "dead", False)
+    )  # a greenlet
 
 
 class Hold(Protocol):
