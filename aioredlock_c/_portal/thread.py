@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import contextvars
 import enum
+import selectors
 import sys
 import threading
 from asyncio import sleep  # applications' tests replace asyncio.sleep
@@ -20,7 +21,7 @@ from .. import _process
 from .._background.loop import BackgroundLoop
 from .._compat import gevent
 from .._compat.cpython import leak, start_thread
-from .._compat.event_loop import report, start_task
+from .._compat.event_loop import SelectorWrapper, report, start_task
 from .._core import Session, _fork_generation, _sessions
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 
 EXIT_TIMEOUT = 1.0  # seconds for the exit callbacks and pending releases together
 DRAIN_POLL_INTERVAL = 0.002  # seconds
+SELECT_RETRY_DELAY = 0.05  # seconds
 
 _NAME = "aioredlock_c sync"
 _Thread: TypeAlias = gevent.NativeThread | threading.Thread
@@ -45,6 +47,25 @@ class _NativeLoop(gevent.NativeThreadLoop, BackgroundLoop):
     pass
 
 
+class _TolerantSelector(SelectorWrapper):
+    """Reports a failure of `select()` and lets the loop go on, whose timers can close the sockets that cause it."""
+
+    def __init__(self, selector: selectors.BaseSelector, on_error: Callable[[Exception], object]) -> None:
+        super().__init__(selector)
+        self._on_error = on_error
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        try:
+            return self._selector.select(timeout)
+        except (OSError, ValueError) as error:
+            self._on_error(error)
+        if timeout != 0:
+            gevent.caller_latch().acquire(
+                timeout=SELECT_RETRY_DELAY
+            )  # applications' tests replace time.sleep
+        return []
+
+
 class _IOThread:
     """The event loop and the thread that currently runs it: a greenlet if `greenlet_selector` allows that."""
 
@@ -52,11 +73,13 @@ class _IOThread:
         cooperative = gevent.greenlet_selector()
         # The system thread on which this one is a greenlet.
         self._host = None if cooperative is None else gevent.native_ident()
+        self._selector: selectors.BaseSelector = _TolerantSelector(
+            cooperative or gevent.native_selector(), self._on_select_error
+        )
         if cooperative is None:
-            self._selector = gevent.native_selector()
             self.loop: BackgroundLoop = _NativeLoop(self._selector)
         else:
-            self._selector = gevent.HidingSelector(cooperative)
+            self._selector = gevent.HidingSelector(self._selector)
             self.loop = BackgroundLoop(self._selector)
         self.state = _State.SERVING
         self._get_ident = gevent.native_ident if cooperative is None else threading.get_ident
@@ -100,6 +123,15 @@ class _IOThread:
         if self._thread is not None and not self.is_current():
             self._thread.join(_process.JOIN_TIMEOUT)
 
+    def _on_select_error(self, cause: Exception) -> None:
+        error = RuntimeError(
+            f"Cannot complete a lock operation: the I/O thread cannot wait for its {len(self._selector.get_map())} "
+            f"sockets ({cause}). Each client has a lock connection, and Windows allows 512 sockets: share one client "
+            "among the locks"
+        )
+        for callback in _failure_callbacks:
+            self.loop.call_soon(callback, error)
+
     def _run(self, thread: _Thread) -> None:
         # Check again after the release: a thread that started just before it has given up.
         while self.state is _State.SERVING and self._running.acquire(blocking=False):
@@ -114,6 +146,7 @@ class _IOThread:
 # Keyed by fork generation, so that a child never finds its parent's thread.
 _threads: dict[int, _IOThread] = {}
 _exit_callbacks: list[Callable[[], Awaitable[None]]] = []
+_failure_callbacks: list[Callable[[Exception], object]] = []
 
 
 def io_loop() -> asyncio.AbstractEventLoop:
@@ -164,6 +197,11 @@ def submit(callback: Callable[[Unpack[Args]], object], *args: Unpack[Args]) -> N
 def on_exit(callback: Callable[[], Awaitable[None]]) -> None:
     """Await `callback()` on the I/O thread after all `atexit` handlers, if this process has used the thread."""
     _exit_callbacks.append(callback)
+
+
+def on_failure(callback: Callable[[Exception], object]) -> None:
+    """Call `callback(error)` on the I/O thread each time that it has failed to wait for its sockets."""
+    _failure_callbacks.append(callback)
 
 
 def _create_thread() -> _IOThread:

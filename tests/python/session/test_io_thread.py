@@ -162,3 +162,56 @@ with Lock(client, key):
 assert open_files[-1] - open_files[0] < 20, open_files
 """
     run_fresh(source, any_server, key, library=library)
+
+
+@pytest.mark.mutual_exclusion
+def test_callers_get_an_error_while_the_selector_fails(any_server, key):
+    """On Windows, select() fails while it has more than 512 sockets."""
+    before = """
+import selectors
+
+class Limited(selectors.SelectSelector):
+    limit = 512
+
+    def select(self, timeout=None):
+        if len(self.get_map()) > self.limit:
+            raise ValueError("too many file descriptors in select()")
+        return super().select(timeout)
+
+selectors.DefaultSelector = Limited
+"""
+    source = """
+from aioredlock_c.sync import RLock, Semaphore
+
+def fail(function):
+    try:
+        function()
+    except RuntimeError as error:
+        errors.append(str(error))
+
+logging.disable()
+errors, held, released = [], Lock(client, key, lease=60), Lock(client, key + "-released", lease=60)
+held.acquire(), released.acquire()
+waiters = [threading.Thread(target=fail, args=[kind(client, key).acquire]) for kind in (Lock, RLock)]
+for waiter in waiters:
+    waiter.start()
+until(lambda: stats(client)["waiting_now"] == 2)
+
+Limited.limit = 2  # the loop's own socket and one lock connection
+other = redis.Redis(host="127.0.0.1", port=port)
+fail(Lock(other, key + "-other").acquire)
+fail(Semaphore(client, key + "-permits", 2).acquire)
+fail(released.release)
+for waiter in waiters:
+    waiter.join()
+assert len(errors) == 5 and len(set(errors)) == 1, errors
+
+Limited.limit = 512
+held.release()
+for name in key, key + "-released", key + "-other":  # the failed calls have left nothing locked
+    with Lock(other, name):
+        pass
+print(errors[0])
+"""
+    message = run_fresh(source, any_server, key, before=before)
+    assert "too many file descriptors" in message and "share one client" in message
