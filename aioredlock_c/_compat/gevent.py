@@ -177,6 +177,14 @@ def _native_threads() -> types.ModuleType:
     return _unpatched("_thread") if are_greenlets() else _thread
 
 
+# Bound now, so a later patch does not affect them. The mutex works across system threads and never switches greenlets.
+native_lock: Callable[[], _thread.LockType] = _native_threads().allocate_lock
+native_ident: Callable[[], int] = _native_threads().get_ident
+native_local: type[threading.local] = _native_threads()._local
+
+_per_thread = native_local()
+
+
 # ---- callers ----
 
 
@@ -330,31 +338,10 @@ class _Doorbell:
 # ---- threads ----
 
 
-def native_local() -> threading.local:
-    """Create storage that the greenlets of one system thread share."""
-    local: threading.local = _native_threads()._local()
-    return local
-
-
-_per_thread = native_local()
-
-
-def native_ident() -> int:
-    """Return the identifier of the system thread."""
-    ident: int = _native_threads().get_ident()
-    return ident
-
-
 def main_idents() -> set[int]:
     """Return the identifiers of the main thread. eventlet lists it a second time, under that of its greenlet."""
     listed = [each for each in threading.enumerate() if type(each).__name__ == "_MainThread"]
     return {each.ident for each in (threading.main_thread(), *listed) if each.ident is not None}
-
-
-def native_lock() -> _thread.LockType:
-    """Create a mutex that works across system threads and never switches greenlets."""
-    lock: _thread.LockType = _native_threads().allocate_lock()
-    return lock
 
 
 def spawn(target: Callable[[], object], name: str) -> None:
@@ -466,7 +453,7 @@ def hub_of_sockets() -> GeventHub | None:
     """Return the calling thread's hub if sockets are gevent's, which work only on the thread that opened them."""
     if "gevent" not in sys.modules or not isinstance(_patcher_of(socket.socket), _Gevent):
         return None
-    hub: GeventHub = import_module("gevent").get_hub()
+    hub: GeventHub = sys.modules["gevent"].get_hub()
     return hub
 
 

@@ -66,7 +66,7 @@ class _TolerantSelector(SelectorWrapper):
         return []
 
 
-class _IOThread:
+class IOThread:
     """The event loop and the thread that currently runs it: a greenlet if `greenlet_selector` allows that."""
 
     def __init__(self) -> None:
@@ -144,39 +144,31 @@ class _IOThread:
 
 
 # Keyed by fork generation, so that a child never finds its parent's thread.
-_threads: dict[int, _IOThread] = {}
+_threads: dict[int, IOThread] = {}
 _exit_callbacks: list[Callable[[], Awaitable[None]]] = []
 _failure_callbacks: list[Callable[[Exception], object]] = []
 
 
 def io_loop() -> asyncio.AbstractEventLoop:
-    """Return the I/O thread's event loop, and start the thread if necessary.
+    """Return the event loop of `io_thread()`."""
+    return io_thread().loop
+
+
+def io_thread() -> IOThread:
+    """Return the I/O thread, and start it if necessary.
 
     Raises:
         RuntimeError: The thread cannot be started, or the interpreter has already stopped its daemon threads.
     """
-    thread = _io_thread()
-    if not thread.loop.is_running():
-        thread.start()
-    return thread.loop
-
-
-def new_latch() -> gevent.Latch:
-    """Create a latch on which the caller waits for the I/O thread, while other greenlets run.
-
-    Raises:
-        RuntimeError: See `io_loop`.
-    """
-    return _io_thread().latch()
-
-
-def _io_thread() -> _IOThread:
     if sys.is_finalizing():
         raise RuntimeError(
             "Cannot use a synchronous lock during interpreter shutdown: the I/O thread has stopped. "
             "Use an atexit handler instead of a finalizer."
         )
-    return _threads.get(_fork_generation()) or _create_thread()
+    thread = _threads.get(_fork_generation()) or _create_thread()
+    if not thread.loop.is_running():
+        thread.start()
+    return thread
 
 
 def on_io_thread() -> bool:
@@ -189,9 +181,9 @@ def submit(callback: Callable[[Unpack[Args]], object], *args: Unpack[Args]) -> N
     """Run `callback(*args)` on the I/O thread, in a copy of the caller's context. Calls run in order.
 
     Raises:
-        RuntimeError: See `io_loop`.
+        RuntimeError: See `io_thread`.
     """
-    io_loop().call_soon_threadsafe(callback, *args)
+    io_thread().loop.call_soon_threadsafe(callback, *args)
 
 
 def on_exit(callback: Callable[[], Awaitable[None]]) -> None:
@@ -204,9 +196,9 @@ def on_failure(callback: Callable[[Exception], object]) -> None:
     _failure_callbacks.append(callback)
 
 
-def _create_thread() -> _IOThread:
+def _create_thread() -> IOThread:
     _process.notice_fork()
-    created = contextvars.Context().run(_IOThread)  # the loop must not keep the caller's context alive
+    created = contextvars.Context().run(IOThread)  # the loop must not keep the caller's context alive
     thread = _threads.setdefault(_fork_generation(), created)
     if thread is not created:  # another thread or a signal handler was faster
         created.loop.close()
