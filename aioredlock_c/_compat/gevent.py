@@ -24,6 +24,7 @@ import sys
 import threading
 import time
 import types
+import weakref
 from collections import deque
 from collections.abc import Callable
 from importlib import import_module
@@ -447,6 +448,9 @@ class GeventHub(Protocol):
 
 
 _callers_hub: contextvars.ContextVar[GeventHub] = contextvars.ContextVar("aioredlock_c hub")
+# Loops on a greenlet that other system threads call. Those may fill the hub's thread pool while they wait for a lock,
+# and gevent needs that pool to resolve a host, so a connection attempt on the same hub would never end.
+_shared_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
 
 
 def hub_of_sockets() -> GeventHub | None:
@@ -458,18 +462,23 @@ def hub_of_sockets() -> GeventHub | None:
 
 
 def use_hub(hub: GeventHub) -> None:
-    """Make `in_thread` use the client's pool on a caller's `hub_of_sockets`. Call this on the loop, in that context.
+    """Record a caller's `hub_of_sockets` for `in_thread`. Call this on the loop, in the caller's context.
 
-    Work outside any caller's context, such as reloading a cluster's slots, goes to the latest caller's hub.
+    A `NativeThreadLoop` uses the client's pool on that hub. Work outside any caller's context, such as reloading a
+    cluster's slots, goes to the latest caller's hub.
     """
     if isinstance(loop := asyncio.get_running_loop(), NativeThreadLoop):
         _callers_hub.set(hub)
         loop.latest_hub = hub
+    elif hub is not sys.modules["gevent"].get_hub():
+        _shared_loops.add(loop)
 
 
 def _start_helper(loop: asyncio.AbstractEventLoop, job: Callable[[], None], uses_pool: bool) -> None:
     """Unlike Thread.start(), this does not block the loop until the job runs."""
-    if not isinstance(loop, NativeThreadLoop) or _patcher() is None:
+    if not uses_pool and loop in _shared_loops:
+        _Worker.run(job)
+    elif not isinstance(loop, NativeThreadLoop) or _patcher() is None:
         _thread.start_new_thread(job, ())
     elif uses_pool and (hub := _callers_hub.get(loop.latest_hub)) is not None and hub.loop is not None:
         hub.loop.run_callback_threadsafe(_LIBRARIES["gevent"].spawn, job)

@@ -310,6 +310,13 @@ def first_use_in_a_system_thread():
     in_system_threads(lambda: take_turns(sync.Lock(connect(), key), [], "Lock"))()
 
 
+def waiters_fill_gevents_thread_pool():
+    pool = library.get_hub().threadpool
+    take_turns(sync.Lock(client, key), [], "Lock")
+    pool.maxsize = 1
+    pool.apply(take_turns, (sync.Lock(connect(), key), [], "Lock"))
+
+
 def threads_work_while_the_main_thread_blocks():
     def work():
         with sync.Lock(connect(), key + "-other"):

@@ -82,6 +82,10 @@ def test_greenlets_after_a_system_thread_has_used_the_first_lock(addresses, key,
     check(library, "patch()", "nothing", addresses, key, "first_use_in_a_system_thread", *scenarios)
 
 
+def test_gevent_connects_while_waiters_fill_its_thread_pool(addresses, key):
+    check("gevent", "patch()", "nothing", addresses, key, "waiters_fill_gevents_thread_pool")
+
+
 def test_greenlets_leave_unpatched_threads_as_they_are(addresses, key):
     scenarios = "threads_work_while_the_main_thread_blocks", "greenlets_without_a_hub_act_for_their_thread"
     check("gevent", GREQUESTS, "nothing", addresses, key, *scenarios)
