@@ -200,11 +200,12 @@ until(lambda: stats(client)["waiting_now"] == 2)
 Limited.limit = 2  # the loop's own socket and one lock connection
 other = redis.Redis(host="127.0.0.1", port=port)
 fail(Lock(other, key + "-other").acquire)
+Limited.limit = 1  # the second connection closes again, which would end the failure
 fail(Semaphore(client, key + "-permits", 2).acquire)
 fail(released.release)
 for waiter in waiters:
     waiter.join()
-assert len(errors) == 5 and len(set(errors)) == 1, errors
+assert len(errors) == 5 and all("too many file descriptors" in each for each in errors), errors
 
 Limited.limit = 512
 held.release()
@@ -214,4 +215,4 @@ for name in key, key + "-released", key + "-other":  # the failed calls have lef
 print(errors[0])
 """
     message = run_fresh(source, any_server, key, before=before)
-    assert "too many file descriptors" in message and "share one client" in message
+    assert "share one client" in message

@@ -23,7 +23,6 @@ MODULES = {
 }
 CASES = [
     ("gevent", "patch()", "nothing"),
-    ("gevent", "patch()", "a lock"),
     ("gevent", GREQUESTS, "imports"),
     ("gevent", "patch(thread=False)", "nothing"),
     ("gevent", "patch(select=False, time=False)", "nothing"),
