@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import itertools
 import weakref
+from collections.abc import Callable
 
 from .._keys import LEGACY_TERM_KEY, TERM_KEY, cluster_term_key, legacy_cluster_term_key, settings_key
 from .._log import log
@@ -56,7 +57,9 @@ def warn_of_missing_protection(client: object) -> None:
     )
 
 
-async def compare_settings(link: Link, route: Route, client: object, protection: Protection) -> None:
+async def compare_settings(
+    link: Link, route: Route, client: Callable[[], object], protection: Protection
+) -> None:
     """Warn if a protected connection's values are too low for its server, or differ from those of other clients.
 
     Raises:
@@ -64,7 +67,7 @@ async def compare_settings(link: Link, route: Route, client: object, protection:
     """
     if link.term_key == LEGACY_TERM_KEY:
         _warn_once(
-            client,
+            client(),
             "this user may access only the key arl-term, so protect_locks() does not cover replicas that move "
             "between primaries. Allow ~arl-term*",
         )
@@ -77,7 +80,7 @@ async def compare_settings(link: Link, route: Route, client: object, protection:
         case [[bytes(theirs), int(online)]]:
             if theirs != mine.encode():
                 _warn_once(
-                    client,
+                    client(),
                     "protect_locks() has %s here, but the client that connected before had %s. A lock that they "
                     "share can have two holders after a failover: use the same values in every process",
                     mine,
@@ -85,7 +88,7 @@ async def compare_settings(link: Link, route: Route, client: object, protection:
                 )
             if protection.replicas < (online + 1) // 2:
                 _warn_once(
-                    client,
+                    client(),
                     "protect_locks(replicas=%d) is too low for the %d connected servers: a lock can have two "
                     "holders if the former primary is still running after a failover. Use replicas=%d, or more if "
                     "there are further servers",

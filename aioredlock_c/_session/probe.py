@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import re
 import secrets
+from collections.abc import Callable
 
 from .._keys import queue_key, scratch_key
 from .._log import log, printable
@@ -70,7 +71,7 @@ _PLAIN_CLIENT = (
 
 
 async def can_queue(
-    link: Link, route: Route, name: str, queue: bool, unprotected: object = None
+    link: Link, route: Route, name: str, queue: bool, unprotected: Callable[[], object] | None = None
 ) -> int | None:
     """Probe a new connection, and subscribe it to a channel for grants if the server allows the queue.
 
@@ -79,7 +80,7 @@ async def can_queue(
         route: Its transport.
         name: The name of any lock on this server, since ACL permissions may depend on the key.
         queue: Whether to try the queue. If false, only renewal and release are checked.
-        unprotected: The client, unless it uses `protect_locks`. It gets a warning if other clients do.
+        unprotected: Returns the client, unless it uses `protect_locks`. It gets a warning if other clients do.
 
     Returns:
         The channel's number, or NO_CHANNEL. None if trying the queue has made the connection unusable, as with
@@ -101,9 +102,9 @@ async def can_queue(
     if queue and unprotected is not None:
         commands[0] += ["named" if route.has_named_user else "default", *term_keys_of(route)]
     replies = await pipeline(link, commands, route.reply_timeout)
-    if isinstance(replies[0], list) and len(replies[0]) == 1:
+    if unprotected is not None and isinstance(replies[0], list) and len(replies[0]) == 1:
         (replies[0],) = replies[0]
-        warn_of_missing_protection(unprotected)
+        warn_of_missing_protection(unprotected())
     failure = type(replies[-1]) if isinstance(replies[-1], Exception) else None
     # PUBSUB NUMSUB counts only the subscribers of one shard, and a proxy may add shards at any time.
     needs_cluster_client = queue and not route.is_cluster and _is_in_cluster_mode(replies[1])
