@@ -55,10 +55,8 @@ class DryRun:
         if isinstance(self.recorded, (str, bytes)):
             # A prefix that is chosen on first use must be chosen by the client itself, which keeps it.
             own = vars(self.client)
-            is_first_use = any(
-                own.get(name) is None and new is not None for name, new in tuple(self.attributes.items())
-            )
-            return None if is_first_use and self.recorded != self._name else self.recorded
+            has_assigned = any(own.get(name) is not new for name, new in tuple(self.attributes.items()))
+            return None if has_assigned and self.recorded != self._name else self.recorded
         if getattr(outcome, "__name__", "") == "NoScriptError" or (
             isinstance(outcome, (str, bytes)) and outcome
         ):

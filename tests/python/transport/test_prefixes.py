@@ -243,6 +243,22 @@ def test_a_prefix_that_is_chosen_on_first_use(any_server):
         assert {resolve_key_sync(client, "job", 0) for _ in range(3)} == {f"{client.prefix}job"}
 
 
+@pytest.mark.parametrize("unset", [None, "", "unset"])
+def test_a_prefix_that_replaces_a_placeholder(any_server, unset):
+    numbers = itertools.count()
+
+    class Lazy(redis.Redis):
+        prefix = unset
+
+        def evalsha(self, digest, count, key, *arguments):
+            self.prefix = f"{next(numbers)}:" if self.prefix == unset else self.prefix
+            return super().evalsha(digest, count, self.prefix + key, *arguments)
+
+    with connect(Lazy, any_server) as client:
+        client.prefix = unset
+        assert {resolve_key_sync(client, "job", 0) for _ in range(3)} == {f"{client.prefix}job"}
+
+
 @both_forms
 @pytest.mark.parametrize("failure", ["raises", "returns nothing"])
 def test_one_failure_does_not_disable_the_dry_run(run, any_server, kind, failure):
