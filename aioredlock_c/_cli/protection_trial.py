@@ -56,7 +56,7 @@ async def try_protection(scratch: Scratch, replicas: int) -> Finding | None:
     if _holds_other_data(term):
         return _foreign_data(scratch, _NOT_WORKING, key)
     if isinstance(term, RedisError):
-        remedy = "allow +info +time ~arl-term*, also in scripts"
+        remedy = "allow +wait +info +time ~arl-term*"
         return scratch.problem("protection", Status.WARNING, _NOT_WORKING, term, remedy)
     if problem := await _shards_problem(scratch):
         return problem

@@ -16,8 +16,9 @@ import sys
 import weakref
 
 from .._keys import scratch_key
+from .._log import log
 from .._transport.base import Route
-from .._transport.errors import is_outage, with_message
+from .._transport.errors import is_outage, names_of, with_message
 from .._transport.redact import hidden
 from .._transport.redis_py import library_of, settings_of, text_of
 from .._transport.resp import ErrorReply, Link, pipeline
@@ -70,14 +71,16 @@ class Proof:
             # The slot has moved or is migrating. Equal redirects come from one cluster, and locks follow them.
             if deleted.startswith(("MOVED ", "ASK ")) and str(written).endswith(deleted.partition(" ")[2]):
                 return
+            is_refused = isinstance(written, Exception) and "NoPermissionError" in names_of(written)
+            if is_refused and deleted.startswith("NOPERM"):
+                # Such a user's locks work, without the queue, and did before there was a proof.
+                log.warning("%s: this user may access no key that begins with %r", _CANNOT_VERIFY, f"{name}:")
+                return self._finish()
             raise route.server_error(deleted)
         if isinstance(written, Exception):
             raise written
         if deleted == 1:
-            self._context = None
-            if (pool := self._pool()) is not None:
-                _proven_pools[id(pool)] = pool
-            return
+            return self._finish()
         # The key may have expired or been lost in a failover. This checks that, and removes it.
         found = await self._set(context, link, key, "PX", "1", "XX")
         if isinstance(found, Exception):
@@ -88,6 +91,11 @@ class Proof:
             "the client's own connections reach other data than the lock connection, which bypasses overrides in the "
             f"pool, the Sentinel object and the sending of commands. {_REMEDY}"
         )
+
+    def _finish(self) -> None:
+        self._context = None
+        if (pool := self._pool()) is not None:
+            _proven_pools[id(pool)] = pool
 
     async def _set(self, context: contextvars.Context, link: Link, key: str, *options: str) -> object:
         """Send SET as the client. Return the reply, or the exception for the caller."""

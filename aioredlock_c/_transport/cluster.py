@@ -16,7 +16,6 @@ from .._core import Session
 from . import cluster_client
 from .blocking import awaited
 from .cluster_client import ClusterClient, node_address
-from .copies import Copies
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
 from .overrides import is_customized, verbatim_executor
 from .redis_py import Pool, retry_budget, retry_count
@@ -149,11 +148,11 @@ class NodeRoute(DirectRoute):
         pool = cluster_client.any_pool(self._live_node().live_client())
         return is_customized(pool) or is_customized(pool.connection_class)
 
-    def _copy_pool(self, copies: Copies, pool: Pool, link: Link) -> Pool:
+    def _pool_at(self, pool: Pool) -> Pool:
         node = self._live_node()
         if (found := cluster_client.pool_at(node.live_client(), node.address)) is None:
             raise self.errors.ConnectionError("the cluster client does not know this node yet")
-        return copies.of_pool(found)
+        return found
 
     def _token_receivers(self, pool: Pool) -> Sequence[Pool]:
         return cluster_client.token_receivers(self._live_node().live_client())

@@ -36,8 +36,6 @@ class _Pool(Protocol):
 
     def release(self, connection: _Connection) -> object: ...
 
-    def disconnect(self) -> object: ...
-
 
 def can_copy(target: object, harmless_patch: str = "") -> bool:
     """Tell whether a copy would leave the original alone.
@@ -61,14 +59,14 @@ class Copies:
 
     def __init__(self, is_sync: bool) -> None:
         self._is_sync = is_sync
-        self._pools: list[_Pool] = []
+        self._pools: list[Pool] = []
 
     def of_pool(self, pool: Pool, sentinel: Sentinel | None = None) -> Pool:
         """Return an empty copy of a pool, or the pool itself. `sentinel` replaces that of a Sentinel pool."""
         if not can_copy(pool, "" if redis_py.counts_created_connections(pool) else "make_connection"):
             return pool
         copy = redis_py.empty_pool(pool, sentinel)
-        self._pools.append(cast(_Pool, copy))
+        self._pools.append(copy)
         return copy
 
     def of_sentinel(
@@ -108,7 +106,7 @@ class Copies:
         finally:
             for pool in self._pools:
                 with contextlib.suppress(Exception):
-                    await awaitable_reply(pool.disconnect())
+                    await awaitable_reply(redis_py.disconnect_copy(pool))
 
     def _run_sync(self, function: Callable[[], object]) -> object:
         try:
@@ -116,7 +114,7 @@ class Copies:
         finally:
             for pool in self._pools:
                 with contextlib.suppress(Exception):
-                    pool.disconnect()
+                    redis_py.disconnect_copy(pool)
 
     async def send(self, pool: Pool, command: Sequence[str | bytes]) -> object:
         """Send a command over a connection from a result of `of_pool`. No client gets to rewrite the key.
@@ -139,11 +137,11 @@ def _send_sync(pool: _Pool, arguments: Sequence[str], command: Sequence[object])
     try:
         connection.send_command(*command)
         return connection.read_response()
-    except BaseException:
-        connection.disconnect()  # the reply may still arrive
-        raise
     finally:
-        pool.release(connection)
+        try:
+            connection.disconnect()  # an override may keep it where the library does not look
+        finally:
+            pool.release(connection)
 
 
 async def _send(pool: _Pool, arguments: Sequence[str], command: Sequence[object]) -> object:
@@ -153,8 +151,7 @@ async def _send(pool: _Pool, arguments: Sequence[str], command: Sequence[object]
         return await awaitable_reply(connection.read_response())
     finally:
         try:
-            await awaitable_reply(
-                connection.disconnect()
-            )  # the pool's next user may be on another event loop
+            # The pool's next user may be on another event loop.
+            await awaitable_reply(connection.disconnect())
         finally:
             await awaitable_reply(pool.release(connection))

@@ -125,10 +125,21 @@ class DirectRoute(Route):
         if (pool := self.pool()) is None:
             raise self.errors.ConnectionError("the client was garbage-collected")
         copies = Copies(self.is_sync)
-        return await copies.send(self._copy_pool(copies, pool, link), command)
+        target = self._pool_at(pool)
+        copy = self._copy_pool(copies, target, link)
+        try:
+            return await copies.send(copy, command)
+        except (AttributeError, TypeError):
+            if copy is target:
+                raise
+        # The subclass keeps its connections in another structure than the library's, which the copy has.
+        return await Copies(self.is_sync).send(target, command)
+
+    def _pool_at(self, pool: Pool) -> Pool:
+        """Return the pool from which the client gets its connections to this route's server."""
+        return pool
 
     def _copy_pool(self, copies: Copies, pool: Pool, link: Link) -> Pool:
-        """Copy the pool from which the client gets its connections to the server of `link`."""
         return copies.of_pool(pool)
 
     # ---- credential providers ----

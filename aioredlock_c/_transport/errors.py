@@ -155,6 +155,8 @@ def unsupported(redis: object, blocking: bool = False) -> TypeError:
             "processes that use different ones would hold a lock at the same time. Pass a Redis or RedisCluster "
             "for the same database in every process"
         )
+    if hasattr(kind, "master_for"):
+        return TypeError(f"redis must be a client, not {name}: pass the result of its master_for()")
     if isinstance(redis, type):
         name = f"the class {redis.__qualname__} itself"
     elif blocking and kind.__module__ == "unittest.mock":

@@ -195,8 +195,9 @@ def empty_pool(pool: Pool, sentinel: Sentinel | None) -> Pool:
         pool: an instance of a library's pool class.
         sentinel: the object that the copy of a Sentinel pool asks for the primary.
     """
-    base = next(each for each in type(pool).__mro__ if each.__module__ in _POOL_MODULES)
-    state = {name: value for name, value in vars(base()).items() if name not in _POOL_SETTINGS}
+    state = {
+        name: value for name, value in vars(_library_class_of(pool)()).items() if name not in _POOL_SETTINGS
+    }
     arguments = connection_arguments(pool)
     state.update(dict.fromkeys(state.keys() & {"connection_kwargs", "_connection_kwargs"}, arguments))
     result = shallow_copy(pool, **state)
@@ -211,6 +212,17 @@ def empty_pool(pool: Pool, sentinel: Sentinel | None) -> Pool:
                 source, sentinel_manager=sentinel, connection_pool_ref=weakref.ref(result)
             )
     return result
+
+
+def disconnect_copy(pool: Pool) -> object:
+    """Close the connections of an `empty_pool`. An override might close what the copy shares with the original."""
+    return vars(_library_class_of(pool, having="disconnect"))["disconnect"](pool)
+
+
+def _library_class_of(pool: Pool, having: str = "__init__") -> type:
+    return next(
+        each for each in type(pool).__mro__ if each.__module__ in _POOL_MODULES and having in vars(each)
+    )
 
 
 _POOL_MODULES = {f"{library}{part}.connection" for library in LIBRARIES for part in ("", ".asyncio")}

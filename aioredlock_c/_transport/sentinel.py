@@ -161,7 +161,9 @@ class SentinelRoute(DirectRoute):
         if current is not None and current.reported == reported and self._is_on_watchdog():
             return current  # the override may need something that the blocked loop holds
         address = await self._discover(reported)
-        if last is not None and last.is_recent() and address == last.old.address:
+        if last is not None and reported is not None and address == last.old.reported:
+            address = reported  # an untranslated answer from the override's cache
+        elif last is not None and last.is_recent() and address == last.old.address:
             raise self.errors.ConnectionError(
                 "discover_master() still returns the former primary after a failover"
             )

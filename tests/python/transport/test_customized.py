@@ -1,6 +1,7 @@
 """Locks prove once that a customized pool reaches the same data as the lock connection."""
 
 import asyncio
+import collections
 import contextlib
 import contextvars
 import gc
@@ -19,7 +20,7 @@ from support.waiting import aeventually
 from transport.test_prefixes import prefixing
 from transport.test_side_effects import changed, snapshot
 
-import aioredlock_c
+import aioredlock_c.sync
 from aioredlock_c._session import proof
 
 each_kind = pytest.mark.parametrize("kind", kinds("tcp"), ids=str)
@@ -300,6 +301,54 @@ def test_an_unknown_outcome_grants_nothing(run, any_server, kind, database, key)
             await kind.lock_once(client, key)
 
     run(main)
+
+
+@both_forms
+def test_a_user_who_may_access_only_the_locks_key_gets_a_warning(run, any_server, kind, key, caplog):
+    async def main():
+        client = client_with(kind, any_server, lambda connection: None, username=key, password="s3cret")
+        await kind.lock_once(client, key)
+        await aeventually(lambda: "cannot verify" in caplog.text)
+
+    any_server.admin().execute_command("ACL", "SETUSER", key, "on", ">s3cret", f"~{key}", "+@all")
+    run(main)
+    any_server.admin().acl_deluser(key)
+
+
+def test_an_overridden_disconnect_is_not_called(any_server, key):
+    class Tracking(redis.ConnectionPool):
+        made = []
+
+        def make_connection(self):
+            self.made.append(connection := super().make_connection())
+            return connection
+
+        def disconnect(self, *arguments):
+            for connection in self.made:
+                connection.disconnect()
+
+    client = redis.Redis(connection_pool=Tracking(host=HOST, port=any_server.port))
+    before = client.client_id()
+    with aioredlock_c.sync.Lock(client, key):
+        assert client.client_id() == before
+    client.connection_pool.disconnect()
+
+
+@pytest.mark.parametrize("database", [0, 3])
+def test_a_pool_with_another_structure_for_its_connections(any_server, database, key):
+    class Rotating(adjusting(redis.ConnectionPool, use_database(database))):
+        def reset(self):
+            super().reset()
+            self._available_connections = collections.deque()
+
+        def get_connection(self, *arguments):
+            self._available_connections.rotate()
+            return super().get_connection(*arguments)
+
+    client = redis.Redis(connection_pool=Rotating(host=HOST, port=any_server.port))
+    with pytest.raises(TypeError, match=OTHER_DATA) if database else contextlib.nullcontext():
+        with aioredlock_c.sync.Lock(client, key):
+            pass
 
 
 def test_a_key_that_disappears_is_no_mismatch(run, any_server, key, monkeypatch):

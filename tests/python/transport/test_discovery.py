@@ -182,6 +182,29 @@ def test_an_override_that_lags_behind_a_failover(run, nat, any_server, other_ser
 
 
 @both_forms
+def test_an_override_that_caches_the_former_primary_is_overruled(run, nat, kind, key, monkeypatch):
+    former, current = nat.announced
+
+    async def main():
+        nat.ports = {former.port: former.port, current.port: former.port}
+        client = translating(kind, nat)
+        lock = kind.lock(client, key, timeout=60)
+        assert await resolved(lock.acquire())
+        nat.fail_over()
+        await aeventually(lambda: route_of(client).address == (HOST, current.port))
+        with pytest.raises(redis.exceptions.LockNotOwnedError):
+            await resolved(lock.release())
+
+    monkeypatch.setattr(sentinel_route, "PROPAGATION_TIME", 0.0)
+    run(main)
+
+
+def test_the_sentinel_object_is_no_client():
+    with pytest.raises(TypeError, match=r"pass the result of its master_for\(\)"):
+        aioredlock_c.protect_locks(redis.Sentinel([]), replicas=1)
+
+
+@both_forms
 def test_an_override_without_sentinels(run, any_server, kind, key):
     answers = [None, LookupError("no record"), (HOST, str(any_server.port))]
 
