@@ -7,6 +7,13 @@ const char *coverage_name(enum seen seen)
         [SEEN_EMPTY_RESTART] = "the primary restarts empty",
         [SEEN_STALE_RESTART] = "the primary restarts from a snapshot",
         [SEEN_FLUSH] = "FLUSHALL",
+        [SEEN_RETURNED] = "a replica returns from a restarted former primary",
+        [SEEN_SAME_ID] = "a restarted replica is promoted with the replication ID of its term key",
+        [SEEN_BACKUP_COUNTS] = "a term begins only because a backup counts as a replica",
+        [SEEN_REINSTATED] = "a former primary is reinstated without a change of role",
+        [SEEN_COUNTED_TWICE] = "WAIT succeeds only because it counts a replica twice",
+        [SEEN_TERM_KEPT] = "a term continues with another replication ID",
+        [SEEN_OTHER_TERM] = "a client with another value of replicas runs TERM",
         [SEEN_KEY_MISSING] = "the new primary lacks the key of a valid lease",
         [SEEN_KEY_SHORTER] = "the new primary would expire a key before its lease ends",
         [SEEN_SECOND_GRANT] = "a server grants a key during another holder's lease",
@@ -19,6 +26,8 @@ const char *coverage_name(enum seen seen)
         [SEEN_NO_TERM] = "TERM reports no term",
         [SEEN_GRACE] = "TERM reports a grace period",
         [SEEN_TERM_NO_SCRIPT] = "TERM gets NOSCRIPT",
+        [SEEN_UNCONFIRMED] = "a refused waiter gets an error instead of \"busy\"",
+        [SEEN_LONG_WAIT] = "WAIT succeeds after more than its usual timeout",
         [SEEN_SURVIVOR] = "a hold outlasts a change of primary by more than the grace period",
         [SEEN_LATER_HOLD] = "a hold begins after a change of primary"};
     return names[seen];
@@ -40,6 +49,36 @@ void coverage_new_primary(struct sim *sim, enum seen cause)
     }
 }
 
+void coverage_attached(struct sim *sim, struct host *host)
+{
+    if (host->follows != sim->replication.primary)
+        return;
+    sim->seen[SEEN_RETURNED] |= host->has_strayed;
+    host->has_strayed = false;
+}
+
+void coverage_term(struct sim *sim, const struct node *node)
+{
+    int replicas = sim->plan.replicas;
+    if (!node->is_primary)
+        return;
+    if (node_in_term(node, replicas))
+        sim->seen[SEEN_TERM_KEPT] |= node->term.of.id != node->is.id;
+    else
+        sim->seen[SEEN_BACKUP_COUNTS] |=
+            node->listed[BACKUP_SLOT].connected && node_acks(node, -1) == replicas;
+}
+
+static int distinct_acks(const struct node *node, int64_t offset)
+{
+    int count = 0;
+    for (int i = 0; i < NODES_MAX; i++) {
+        const struct listed_replica *one = &node->listed[i], *other = &node->listed[i + NODES_MAX];
+        count += (one->connected && one->acked >= offset) || (other->connected && other->acked >= offset);
+    }
+    return count;
+}
+
 void coverage_executed(struct sim *sim, const struct host *host, const struct conn *conn,
                        const struct message *message, const struct server_answer *answer)
 {
@@ -50,6 +89,10 @@ void coverage_executed(struct sim *sim, const struct host *host, const struct co
     } else if (verb == ARL_WAIT) {
         sim->seen[SEEN_SHORT_WAIT] |= answer->value < sim->plan.replicas;
         sim->seen[SEEN_OLD_QUORUM] |= answer->value >= sim->plan.replicas && replaced;
+        sim->seen[SEEN_LONG_WAIT] |=
+            answer->value >= sim->plan.replicas && sim->now - message->arrives_at > judge_usual_wait(sim);
+        sim->seen[SEEN_COUNTED_TWICE] |= answer->value >= sim->plan.replicas && conn->written > 0 &&
+                                         distinct_acks(&host->node, conn->written) < sim->plan.replicas;
     } else if (verb == ARL_TERM) {
         sim->seen[answer->value < 0 ? SEEN_NO_TERM : SEEN_GRACE] |= answer->value < sim->plan.grace / ARL_MS;
     } else if (net_is_positive(verb, answer->value)) {

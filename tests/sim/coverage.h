@@ -10,6 +10,13 @@ enum seen {
     SEEN_EMPTY_RESTART,
     SEEN_STALE_RESTART,
     SEEN_FLUSH,
+    SEEN_RETURNED,
+    SEEN_SAME_ID,
+    SEEN_BACKUP_COUNTS,
+    SEEN_REINSTATED,
+    SEEN_COUNTED_TWICE,
+    SEEN_TERM_KEPT,
+    SEEN_OTHER_TERM,
     SEEN_KEY_MISSING,
     SEEN_KEY_SHORTER,
     SEEN_SECOND_GRANT,
@@ -22,6 +29,8 @@ enum seen {
     SEEN_NO_TERM,
     SEEN_GRACE,
     SEEN_TERM_NO_SCRIPT,
+    SEEN_UNCONFIRMED,
+    SEEN_LONG_WAIT,
     SEEN_SURVIVOR,
     SEEN_LATER_HOLD,
     SEEN_KINDS
@@ -31,6 +40,12 @@ const char *coverage_name(enum seen seen);
 
 /* The primary has changed, or lost data, for this cause. */
 void coverage_new_primary(struct sim *sim, enum seen cause);
+
+/* The host has connected to the primary that it follows. */
+void coverage_attached(struct sim *sim, struct host *host);
+
+/* The node is about to execute TERM. */
+void coverage_term(struct sim *sim, const struct node *node);
 
 /* The host has executed a command. */
 void coverage_executed(struct sim *sim, const struct host *host, const struct conn *conn,

@@ -15,7 +15,20 @@ static arl_ns reaction_time(struct sim *sim)
 /* May two primaries serve at the same time? */
 static bool allows_two_primaries(const struct plan *plan)
 {
-    return plan->replicas >= plan->nodes / 2 || plan->control != CONTROL_NONE;
+    return plan->replicas >= plan->nodes / 2 || plan->control == CONTROL_UNPROTECTED ||
+           plan->control == CONTROL_MINORITY;
+}
+
+/* A control with the term of 0.3 has only its own history, so that an overlap can be attributed to it. */
+static bool allows(const struct plan *plan, enum control history)
+{
+    return !plan_is_legacy(plan) || plan->control == history;
+}
+
+/* Decides whether a history occurs now: always in its control. */
+static bool occurs(struct sim *sim, enum control history, int percent)
+{
+    return allows(&sim->plan, history) && (sim->plan.control == history || dice_chance(&sim->dice, percent));
 }
 
 /* ---- one server ---- */
@@ -30,9 +43,8 @@ static void disconnect_some_clients(struct sim *sim, const struct host *host)
     }
 }
 
-static void follow_primary(struct sim *sim, struct host *host)
+static void follow(struct sim *sim, struct host *host, struct host *primary)
 {
-    struct host *primary = sim->replication.primary;
     if (host == primary || host->follows == primary)
         return;
     NOTE(sim, "s%d: follows s%d", host->index, primary->index);
@@ -42,6 +54,11 @@ static void follow_primary(struct sim *sim, struct host *host)
     node_demote(&host->node);
     net_wake_waits(sim);
     disconnect_some_clients(sim, host);
+}
+
+static void follow_primary(struct sim *sim, struct host *host)
+{
+    follow(sim, host, sim->replication.primary);
 }
 
 static void ring_repoint(struct sim *sim, struct alarm *alarm)
@@ -72,13 +89,15 @@ static void boot(struct sim *sim, struct host *host)
     bool empty = dice_chance(&sim->dice, 35);
     NOTE(sim, "s%d: starts %s", host->index, empty ? "empty" : "from its snapshot");
     agenda_unset(&sim->agenda, &host->boot);
-    node_start(&host->node, &hooks, ++sim->replication.last_id);
+    node_start(&host->node, &hooks, replication_new_id(sim));
     host->node.server.early = sim->plan.early;
     host->up = true;
     if (!empty)
         node_load(&host->node, &host->disk);
     if (host->follows != NULL)
         node_demote(&host->node);
+    else
+        host->node.is.id = replication_new_id(sim);
     if (host == sim->replication.primary)
         coverage_new_primary(sim, empty ? SEEN_EMPTY_RESTART : SEEN_STALE_RESTART);
 }
@@ -87,6 +106,34 @@ static void ring_boot(struct sim *sim, struct alarm *alarm)
 {
     boot(sim, ALARM_OF(alarm, struct host, boot));
     replication_pump(sim);
+}
+
+/* ---- backups ---- */
+
+static void free_backlog(struct sim *sim, struct host *host)
+{
+    if (host->up && node_free_backlog(&host->node, replication_new_id(sim)))
+        NOTE(sim, "s%d: frees its backlog", host->index);
+}
+
+static bool begin_backup(struct sim *sim, struct host *host)
+{
+    if (!host->up || !host->node.is_primary || !allows(&sim->plan, CONTROL_BACKUP))
+        return false;
+    NOTE(sim, "s%d: a backup attaches", host->index);
+    node_attach(&host->node, BACKUP_SLOT, replication_new_id(sim));
+    host->node.listed[BACKUP_SLOT].online = dice_chance(&sim->dice, 50);
+    agenda_set(&sim->agenda, &host->backup, sim->now + dice_between(&sim->dice, 0, 2 * sim->plan.grace));
+    return true;
+}
+
+static void ring_backup(struct sim *sim, struct alarm *alarm)
+{
+    struct host *host = ALARM_OF(alarm, struct host, backup);
+    NOTE(sim, "s%d: its backup ends", host->index);
+    host->node.listed[BACKUP_SLOT].connected = false;
+    if (dice_chance(&sim->dice, 50))
+        free_backlog(sim, host);
 }
 
 /* ---- the topology ---- */
@@ -116,39 +163,85 @@ static void announce_primary(struct sim *sim)
     sim->masters = sim->replication.primary->index;
     for (int i = 0; i < sim->plan.nodes; i++) {
         struct host *host = &sim->replication.hosts[i];
-        /* In a control, the old primary serves until the faults stop. */
-        if (host->follows != NULL || sim->plan.control <= CONTROL_UNPROTECTED)
+        /* An old primary may serve until the faults stop, and always does in a control of the topology. */
+        if (host->follows != NULL ||
+            (sim->plan.control <= CONTROL_UNPROTECTED && dice_chance(&sim->dice, 80)))
             agenda_set(&sim->agenda, &host->repoint, sim->now + reaction_time(sim));
     }
     for (int i = 0; i < sim->plan.processes; i++)
         process_told(sim, &sim->processes[i], reaction_time(sim));
 }
 
-static bool promote(struct sim *sim)
+/* A cluster node that restarts as a replica, and never starts to replicate, keeps the ID of its snapshot. */
+static void restart_and_promote(struct sim *sim, struct host *host)
 {
-    struct replication *replication = &sim->replication;
-    struct host *old = replication->primary;
-    int nodes = sim->plan.nodes;
-    if (nodes == 1)
-        return crash(sim, old);
-    struct host *host = &replication->hosts[(old->index + 1 + dice_below(&sim->dice, nodes - 1)) % nodes];
-    if (sim->plan.control == CONTROL_POINTED_BACK)
-        host = &replication->hosts[old->index == 0];
+    (void)crash(sim, host);
+    boot(sim, host);
+    NOTE(sim, "s%d: keeps its replication ID", host->index);
+    host->node.is_primary = true;
+    host->node.has_backlog =
+        true; /* the worst case: creating one for the first replica would change the ID */
+    sim->seen[SEEN_SAME_ID] |= host->node.term.of.id == host->node.is.id;
+}
+
+static void make_primary(struct sim *sim, struct host *host)
+{
+    if (host->follows == NULL && !plan_is_legacy(&sim->plan)) { /* REPLICAOF NO ONE changes nothing there */
+        sim->seen[SEEN_REINSTATED] = true;
+        return;
+    }
+    replication_disconnect(sim, host);
+    replication_drop_replicas(sim, host);
+    if (host->follows != NULL && occurs(sim, CONTROL_SAME_ID, 15))
+        restart_and_promote(sim, host);
+    else
+        node_promote(&host->node, replication_new_id(sim));
+    host->follows = NULL;
+    if (dice_chance(&sim->dice, 20))
+        skew_expiries(sim, host);
+    if (dice_chance(&sim->dice, 20)) /* which erases the trace of the promotion */
+        free_backlog(sim, host);
+}
+
+static struct host *any_other_host(struct sim *sim)
+{
+    int nodes = sim->plan.nodes, primary = sim->replication.primary->index;
+    return &sim->replication.hosts[(primary + 1 + dice_below(&sim->dice, nodes - 1)) % nodes];
+}
+
+/* The new primary has only a backup for over a grace period, while the replicas and one process stay behind. */
+static bool split_with_backup(struct sim *sim, const struct host *old)
+{
+    arl_ns duration = dice_between(&sim->dice, sim->plan.grace, 2 * sim->plan.grace);
+    sim->masters = sim->replication.primary->index;
+    for (int i = 0; i < sim->plan.nodes; i++) {
+        struct host *host = &sim->replication.hosts[i];
+        agenda_set(&sim->agenda, &host->repoint, sim->now + (host == old ? 2 * duration : duration));
+    }
+    for (int i = 0; i < sim->plan.processes; i++)
+        process_told(sim, &sim->processes[i], i == 0 ? 2 * duration : 0);
+    return begin_backup(sim, sim->replication.primary);
+}
+
+static bool replace_primary(struct sim *sim, struct host *host)
+{
+    struct host *old = sim->replication.primary;
     if (!host->up)
         boot(sim, host);
     NOTE(sim, "s%d: is promoted in place of s%d", host->index, old->index);
-    if (host->follows != NULL || sim->plan.control != CONTROL_POINTED_BACK) {
-        replication_disconnect(sim, host);
-        replication_drop_replicas(sim, host);
-        host->follows = NULL;
-        node_promote(&host->node, ++replication->last_id);
-        if (dice_chance(&sim->dice, 20))
-            skew_expiries(sim, host);
-    }
-    replication->primary = host;
+    make_primary(sim, host);
+    sim->replication.primary = host;
+    old->was_replaced = true;
     coverage_new_primary(sim, SEEN_PROMOTION);
+    if (allows_two_primaries(&sim->plan) && occurs(sim, CONTROL_BACKUP, 10))
+        return split_with_backup(sim, old);
     if (!allows_two_primaries(&sim->plan)) {
-        (void)crash(sim, old);
+        if (dice_chance(&sim->dice, 60))
+            (void)crash(sim, old);
+        else if (dice_chance(&sim->dice,
+                             50)) /* a switchover that is undone before the old term's record is replaced */
+            agenda_set(&sim->agenda, &old->fail_back,
+                       sim->now + dice_between(&sim->dice, 0, sim->plan.grace / 20));
         follow_primary(sim, old);
     } else if (dice_chance(&sim->dice, 20)) {
         (void)crash(sim, old);
@@ -156,6 +249,82 @@ static bool promote(struct sim *sim)
         partition(sim, old);
     }
     announce_primary(sim);
+    return true;
+}
+
+static bool promote(struct sim *sim)
+{
+    return sim->plan.nodes == 1 ? crash(sim, sim->replication.primary)
+                                : replace_primary(sim, any_other_host(sim));
+}
+
+static void ring_fail_back(struct sim *sim, struct alarm *alarm)
+{
+    struct host *host = ALARM_OF(alarm, struct host, fail_back);
+    if (!sim->ending && host != sim->replication.primary)
+        (void)replace_primary(sim, host);
+    replication_pump(sim);
+}
+
+static void misdirect(struct sim *sim, struct process *process, const struct host *host, arl_ns duration)
+{
+    process->master = host->index;
+    NOTE(sim, "p%d: is given the address of s%d", process->index, process->master);
+    process_cut(sim, process);
+    process_told(sim, process, duration);
+}
+
+static struct host *any_former_primary(struct sim *sim)
+{
+    int first = dice_below(&sim->dice, sim->plan.nodes);
+    for (int i = 0; i < sim->plan.nodes; i++) {
+        struct host *host = &sim->replication.hosts[(first + i) % sim->plan.nodes];
+        if (host->was_replaced && host != sim->replication.primary)
+            return host;
+    }
+    return NULL;
+}
+
+/* Outdated configuration files: a former primary starts as a primary, and the replicas follow it for long enough
+ * that it grants locks. One that still is a primary may also skip the restart. */
+static bool stray(struct sim *sim, struct process *process)
+{
+    struct host *former = any_former_primary(sim);
+    if (!allows_two_primaries(&sim->plan) || !allows(&sim->plan, CONTROL_STRAY_REPLICA))
+        return false;
+    if (former == NULL)
+        return promote(sim);
+    arl_ns duration = dice_between(&sim->dice, sim->plan.grace, 3 * sim->plan.grace);
+    bool restarts = former->follows != NULL || !former->up || occurs(sim, CONTROL_STRAY_REPLICA, 50);
+    if (restarts) {
+        (void)crash(sim, former);
+        former->follows = NULL;
+        boot(sim, former);
+    }
+    agenda_unset(&sim->agenda, &former->repoint);
+    for (int i = 0; i < sim->plan.nodes; i++) {
+        struct host *host = &sim->replication.hosts[i];
+        if (host->follows == NULL)
+            continue;
+        follow(sim, host, former);
+        host->has_strayed = restarts;
+        agenda_set(&sim->agenda, &host->repoint, sim->now + duration);
+    }
+    misdirect(sim, process, former, duration + reaction_time(sim));
+    return true;
+}
+
+static bool run_other_term(struct sim *sim, struct host *host)
+{
+    const struct server_command term = {
+        .verb = ARL_TERM, .whole = true, .replicas = dice_below(&sim->dice, 3)};
+    int64_t written;
+    if (!host->up || plan_is_legacy(&sim->plan))
+        return false;
+    NOTE(sim, "s%d: another client's TERM with replicas=%d", host->index, term.replicas);
+    server_go_to(&host->node.server, sim->now);
+    (void)node_execute(&host->node, &term, &written);
+    sim->seen[SEEN_OTHER_TERM] |= term.replicas != sim->plan.replicas;
     return true;
 }
 
@@ -181,11 +350,15 @@ static bool inject(struct sim *sim, struct process *process, enum fault_kind kin
         if (host == sim->replication.primary)
             coverage_new_primary(sim, SEEN_FLUSH);
         return true;
+    case FAULT_STRAY:
+        return stray(sim, process);
+    case FAULT_BACKUP:
+        return begin_backup(sim, host);
+    case FAULT_OTHER_TERM:
+        return run_other_term(sim, host);
     default:
-        process->master = any_host(sim)->index;
-        NOTE(sim, "p%d: is given the address of s%d", process->index, process->master);
-        process_cut(sim, process);
-        process_told(sim, process, reaction_time(sim));
+        host = any_host(sim);
+        misdirect(sim, process, host, reaction_time(sim));
         return true;
     }
 }
@@ -225,6 +398,8 @@ void failover_start(struct sim *sim)
     for (int i = 0; i < sim->plan.nodes; i++) {
         sim->replication.hosts[i].boot = (struct alarm){.ring = ring_boot};
         sim->replication.hosts[i].repoint = (struct alarm){.ring = ring_repoint};
+        sim->replication.hosts[i].backup = (struct alarm){.ring = ring_backup};
+        sim->replication.hosts[i].fail_back = (struct alarm){.ring = ring_fail_back};
     }
     sim->faults.copy.ring = ring_snapshot;
 }

@@ -1,7 +1,7 @@
 /* failover.h - the faults of replicated servers: partitions, promotions, crashes and lost data.
  *
- * Unless the schedule is a control, they stay within the conditions of docs/failover.rst: a replica is only
- * ever pointed at the latest primary, and without a majority the old primary dies before the promotion. */
+ * Unless the schedule is a control, they stay within the conditions of docs/failover.rst: without a majority,
+ * the old primary stops serving before the promotion. With one, any server may follow any primary. */
 #ifndef SIM_FAILOVER_H
 #define SIM_FAILOVER_H
 

@@ -42,12 +42,15 @@ enum fault_kind {
     FAULT_CLOCK,                     /* the server's wall clock is set forward: keys end early */
     FAULT_TWO_MASTERS,               /* the same failover, but the old master goes on for who has not heard */
     /* of failover schedules, which have the safe ones too (failover.c) */
-    FAULT_PROMOTE,   /* any other server becomes the primary; the rest learn of it one by one */
-    FAULT_CRASH,     /* a server restarts, empty or from a snapshot */
-    FAULT_PARTITION, /* some servers are cut off from the others */
-    FAULT_RESYNC,    /* a primary's replicas reconnect */
-    FAULT_FLUSH,     /* FLUSHALL */
-    FAULT_MISDIRECT, /* a process connects to an arbitrary server */
+    FAULT_PROMOTE,    /* any other server becomes the primary; the rest learn of it one by one */
+    FAULT_CRASH,      /* a server restarts, empty or from a snapshot */
+    FAULT_PARTITION,  /* some servers are cut off from the others */
+    FAULT_RESYNC,     /* a primary's replicas reconnect */
+    FAULT_FLUSH,      /* FLUSHALL */
+    FAULT_MISDIRECT,  /* a process connects to an arbitrary server */
+    FAULT_STRAY,      /* replicas and a process turn to a former primary for a while */
+    FAULT_BACKUP,     /* a backup attaches like a replica, and acknowledges nothing */
+    FAULT_OTHER_TERM, /* a client of other keys runs TERM with any value of `replicas` */
     FAULT_KINDS
 };
 

@@ -146,6 +146,8 @@ static bool may_end(const struct sim *sim, const struct task *task, enum arl_cau
     arl_ns waited = (sim->now - task->asked_at) * 102 / 100 + ARL_MS;
     if ((task->stage != STAGE_WAITING && task->stage != STAGE_GRANTED) || cause == ARL_CLOSED)
         return true;
+    if (cause == ARL_SERVER_ERROR && judge_is_unconfirmed(sim, task) && may_end(sim, task, ARL_GAVE_UP))
+        return true;
     if (cause == ARL_UNREPLICATED)
         cause = ARL_NO_ANSWER;
     if (cause == ARL_NO_ANSWER)
@@ -175,6 +177,7 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
     int process = task->process->index;
     judge_timed_event(sim, task, event);
     judge_failover_event(sim, task, event);
+    judge_barrier_event(sim, task, event);
     if (event->kind == ARL_EVENT_EXTENDED) {
         if (!task->extending)
             sim_blame(sim, JUDGE_BELIEF, "p%d.%d: an answer to no extension", process, task->index);

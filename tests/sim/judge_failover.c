@@ -10,7 +10,7 @@
 static arl_ns grace_ends_at(const struct sim *sim, const struct host *host)
 {
     const struct node *node = &host->node;
-    bool in_term = host->up && node->is_primary && node->term.id == node->id;
+    bool in_term = host->up && node->is_primary && node_in_term(node, sim->plan.replicas);
     return in_term ? node->term.since + sim->plan.grace : ARL_NEVER;
 }
 
@@ -19,8 +19,10 @@ static arl_ns open_to_rival_at(const struct sim *sim, const struct host *host, i
 {
     const struct server_key *stored = &host->node.server.keys[key];
     int followers = 0;
-    for (int i = 0; i < sim->plan.nodes; i++)
-        followers += sim->replication.hosts[i].follows == host;
+    for (int i = 0; i < sim->plan.nodes; i++) { /* a replica that has yet to connect will begin a new term */
+        const struct host *other = &sim->replication.hosts[i];
+        followers += other->follows == host && other->stream != STREAM_DISCONNECTED;
+    }
     if (followers < sim->plan.replicas)
         return ARL_NEVER;
     return arl_ns_max(grace_ends_at(sim, host), stored->token == token ? stored->expires_at : 0);

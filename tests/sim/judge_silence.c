@@ -16,6 +16,12 @@ static arl_ns renewal_timeout(const struct sim *sim, const struct task *task)
     return arl_ns_max(period / 3, 200 * ARL_MS);
 }
 
+/* The reply timeout (ns). A WAIT for slow replicas is no silence of the server. */
+static arl_ns reply_timeout(const struct sim *sim, const struct silence *silence)
+{
+    return sim->plan.reply_timeout + (silence->until_wait == 1 ? silence->extra_wait : 0);
+}
+
 /* ---- what the engine writes and reads ---- */
 
 void judge_silence_restart(struct process *process, bool connected)
@@ -28,6 +34,10 @@ void judge_silence_written(struct process *process, const struct arl_command *co
     struct silence *silence = &process->silence;
     if (silence->unanswered++ == 0)
         silence->since = command->sent_at;
+    if (command->verb == ARL_WAIT) {
+        silence->until_wait = silence->unanswered;
+        silence->extra_wait = command->ttl - judge_usual_wait(process->sim);
+    }
     if (command->verb == ARL_RENEW && silence->renewal.request == 0)
         silence->renewal = (struct watched_renewal){
             command->request, ledger_find(process->sim, command->token), command->sent_at};
@@ -43,6 +53,7 @@ void judge_silence_replied(struct process *process, const struct message *messag
         silence->renewal.request = 0;
     if (!message->redirected) {
         silence->unanswered--;
+        silence->until_wait -= silence->until_wait > 0;
         silence->since = silence->busy_since = process_now(process);
     }
 }
@@ -53,7 +64,7 @@ void judge_silence_tick(struct sim *sim, struct process *process, arl_ns read_un
 {
     struct silence *silence = &process->silence;
     const struct watched_renewal *renewal = &silence->renewal;
-    arl_ns shortest = sim->plan.reply_timeout;
+    arl_ns shortest = reply_timeout(sim, silence);
     silence->ticking = true;
     silence->ticked_at = process_now(process);
     silence->unread = process_now(process) - read_until;
@@ -123,7 +134,7 @@ void judge_silence_drained(struct sim *sim, struct process *process, const struc
     if (silence->must_time_out)
         sim_blame(sim, JUDGE_LIVENESS, "p%d: keeps a silent connection", process->index);
     if (silence->unanswered > 0 &&
-        out->tick_at > silence->since + sim->plan.reply_timeout + silence->unread + ARL_EARLY)
+        out->tick_at > silence->since + reply_timeout(sim, silence) + silence->unread + ARL_EARLY)
         sim_blame(sim, JUDGE_LIVENESS, "p%d: wants no tick at its reply timeout", process->index);
     judge_silent_for(sim, process, out->to_write);
     bool busy = silence->unanswered > 0 || out->to_write;

@@ -18,6 +18,9 @@ struct real_server {
 /* Takes two empty primaries through a failover and back. Ends the program with status 1 at a difference. */
 void model_compare_nodes(const struct real_server servers[2], struct resp_buffer *buffer);
 
+/* Likewise for what takes seconds: a replica that stops responding, and a backlog that expires. */
+void model_compare_timeouts(const struct real_server servers[2], struct resp_buffer *buffer);
+
 /* These are in model_main.c. They end the program with status 2 if the server fails. */
 redisContext *model_connect(const char *host, int port);
 redisReply *model_reply(redisContext *connection);

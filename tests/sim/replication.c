@@ -1,5 +1,10 @@
 #include "sim.h"
 
+uint32_t replication_new_id(struct sim *sim)
+{
+    return ++sim->replication.last_id;
+}
+
 /* ---- streams ---- */
 
 /* From when on (ns) the host and its primary reach each other. */
@@ -11,7 +16,8 @@ static arl_ns reachable_at(const struct sim *sim, const struct host *host)
 
 static void transfer(struct sim *sim, struct host *host)
 {
-    agenda_set(&sim->agenda, &host->transfer, sim->now + dice_between(&sim->dice, 0, host->lag));
+    arl_ns lag = sim->plan.slow_lag != 0 ? sim->plan.slow_lag : dice_between(&sim->dice, 0, host->lag);
+    agenda_set(&sim->agenda, &host->transfer, sim->now + lag);
 }
 
 static bool can_replicate(const struct host *host)
@@ -41,17 +47,30 @@ void replication_pump(struct sim *sim)
 
 static void connect_to_primary(struct sim *sim, struct host *host)
 {
-    struct listed_replica *listed = host->follows->node.listed;
-    if (sim->plan.control == CONTROL_LISTED_TWICE) /* its first connection broke at once */
-        listed[host->index] = (struct listed_replica){.connected = true, .acked = -1};
-    /* Where one replica is enough, counting it twice does no harm. */
-    bool twice = listed[host->index].connected &&
-                 (sim->plan.replicas < 2 || sim->plan.control == CONTROL_LISTED_TWICE);
+    struct node *primary = &host->follows->node;
+    /* The term of 0.3 relies on the number of listed replicas, unless one is enough. */
+    bool may_list_twice = sim->plan.replicas < 2 || !plan_is_legacy(&sim->plan);
+    bool twice = may_list_twice && primary->listed[host->index].connected;
     NOTE(sim, "s%d: connects to s%d%s", host->index, host->follows->index,
          twice ? ", which lists it twice" : "");
     host->slot = host->index + (twice ? NODES_MAX : 0);
-    listed[host->slot] = (struct listed_replica){.connected = true, .acked = -1};
+    server_go_to(&primary->server, sim->now);
+    node_attach(primary, host->slot, replication_new_id(sim));
+    /* A partial resynchronization is online at once. */
+    primary->listed[host->slot].online = host->node.is.id == primary->is.id;
     host->stream = STREAM_IDLE;
+    coverage_attached(sim, host);
+}
+
+/* Heartbeats are not simulated one by one: a replica that can be reached has just sent one. */
+static void receive_heartbeats(struct sim *sim, struct host *primary)
+{
+    for (int i = 0; i < sim->plan.nodes; i++) {
+        const struct host *host = &sim->replication.hosts[i];
+        if (host->follows == primary && host->stream != STREAM_DISCONNECTED &&
+            reachable_at(sim, host) <= sim->now)
+            primary->node.listed[host->slot].heard_at = sim->now;
+    }
 }
 
 static void ring_transfer(struct sim *sim, struct alarm *alarm)
@@ -67,7 +86,8 @@ static void ring_transfer(struct sim *sim, struct alarm *alarm)
         connect_to_primary(sim, host);
     } else if (host->stream == STREAM_DATA) {
         node_load(&host->node, &host->batch);
-        host->node.id = host->follows->node.id;
+        host->node.has_backlog = true;
+        host->follows->node.listed[host->slot].online = true;
         host->stream = STREAM_ACK;
     } else {
         host->follows->node.listed[host->slot].acked = host->batch.offset;
@@ -124,6 +144,9 @@ struct server_answer replication_execute(struct sim *sim, struct conn *conn, con
             host = other;
     }
     server_go_to(&host->node.server, sim->now);
+    receive_heartbeats(sim, host);
+    if (message->command.verb == ARL_TERM)
+        coverage_term(sim, &host->node);
     struct server_answer answer =
         node_execute(&host->node, &message->command, message->redirected ? &elsewhere : &conn->written);
     judge_host(sim, host, &message->command, &answer);
@@ -135,15 +158,15 @@ struct server_answer replication_execute(struct sim *sim, struct conn *conn, con
 void replication_start(struct sim *sim, const struct server_hooks *hooks)
 {
     struct replication *replication = &sim->replication;
+    struct node *primary = &replication->hosts[0].node;
     replication->primary = &replication->hosts[0];
-    replication->last_id = 1;
+    replication->last_id = 0;
     for (int i = 0; i < sim->plan.nodes; i++) {
         struct host *host = &replication->hosts[i];
-        node_start(&host->node, hooks, replication->last_id);
+        node_start(&host->node, hooks, replication_new_id(sim));
         host->node.server.early = sim->plan.early;
-        if (!sim->plan.first_use)
-            host->node.term = (struct term){replication->last_id, -10 * sim->plan.grace};
-        node_save(&host->node, &host->disk);
+        host->node.legacy = plan_is_legacy(&sim->plan);
+        host->was_replaced = host->has_strayed = false;
         host->index = i;
         host->up = true;
         host->crashes = 0;
@@ -155,7 +178,14 @@ void replication_start(struct sim *sim, const struct server_hooks *hooks)
         if (i > 0) {
             node_demote(&host->node);
             connect_to_primary(sim, host);
+            primary->listed[host->slot].online = true;
         }
+    }
+    if (!sim->plan.first_use)
+        primary->term = (struct term){primary->is, -10 * sim->plan.grace};
+    for (int i = 0; i < sim->plan.nodes; i++) {
+        node_save(primary, &replication->hosts[i].disk);
+        node_load(&replication->hosts[i].node, &replication->hosts[i].disk);
     }
     replication_pump(sim);
 }

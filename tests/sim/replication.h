@@ -18,11 +18,15 @@ struct host {
     int index;
     struct node node;
     bool up;
-    int crashes;          /* a connection made before the latest one is dead */
-    arl_ns cut_off_until; /* ns: until then it reaches only hosts that are cut off too */
-    struct dataset disk;  /* its latest snapshot */
-    struct alarm boot;    /* it starts again */
-    struct alarm repoint; /* it is told to follow the current primary */
+    int crashes;            /* a connection made before the latest one is dead */
+    arl_ns cut_off_until;   /* ns: until then it reaches only hosts that are cut off too */
+    struct dataset disk;    /* its latest snapshot */
+    struct alarm boot;      /* it starts again */
+    struct alarm repoint;   /* it is told to follow the current primary */
+    struct alarm backup;    /* the backup that is attached to it ends */
+    struct alarm fail_back; /* it is promoted again after a switchover */
+    bool was_replaced;      /* as the primary; its configuration may still say that it is one */
+    bool has_strayed; /* it has followed a restarted former primary since it last followed the current one */
     struct host *follows; /* NULL: it is a primary */
     arl_ns lag;           /* ns: the longest time that a batch takes to arrive here */
     enum stream_state stream;
@@ -34,11 +38,14 @@ struct host {
 struct replication {
     struct host hosts[NODES_MAX];
     struct host *primary; /* the one that was promoted last */
-    uint32_t last_id;     /* of the replication ids */
+    uint32_t last_id;     /* of the run IDs and replication IDs */
 };
 
 /* Starts a primary whose replicas are connected. */
 void replication_start(struct sim *sim, const struct server_hooks *hooks);
+
+/* Returns an unused run ID or replication ID. */
+uint32_t replication_new_id(struct sim *sim);
 
 /* Starts whatever the streams have to do after a write or a change of the topology. */
 void replication_pump(struct sim *sim);

@@ -48,9 +48,9 @@ static void renew_overdue(struct sim *sim, struct process *process, arl_ns now)
         renew(sim, process, &command);
     if (count == 0 || !plan_protects(&sim->plan))
         return;
+    arl_ns timeout = arl_ns_max(sim->plan.grace / 10, arl_wait_timeout(process->engine));
     struct message barrier = {
-        .command = {
-            .verb = ARL_WAIT, .whole = true, .ttl = sim->plan.grace / 10, .replicas = (int)command.replicas}};
+        .command = {.verb = ARL_WAIT, .whole = true, .ttl = timeout, .replicas = (int)command.replicas}};
     if (command.replicas > 0)
         net_write(sim, process->standby.conn, &barrier);
     barrier.command.verb = ARL_TERM;

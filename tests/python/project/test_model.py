@@ -30,10 +30,11 @@ def test_ten_thousand_steps_are_answered_alike(server: Server, model: Path) -> N
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_wait_and_term_are_answered_alike_through_a_failover(server_kind: str, model: Path) -> None:
+@pytest.mark.parametrize("scenario", ["failover", pytest.param("timeouts", marks=pytest.mark.slow)])
+def test_wait_and_term_are_answered_alike(server_kind: str, model: Path, scenario: str) -> None:
     options = ("--repl-diskless-sync", "no", "--hz", "100")  # prompt synchronization and WAIT timeouts
     with running_server(server_kind, *options) as first, running_server(server_kind, *options) as second:
         numbers = (first.port, first.process.pid, second.port, second.process.pid)
-        command = [str(model), "--failover", first.host, *map(str, numbers)]
+        command = [str(model), f"--{scenario}", first.host, *map(str, numbers)]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stdout + done.stderr
