@@ -2,7 +2,7 @@
 # prepare.sh PYTHON WHAT... - makes sure that the system has the packages that `make` needs.
 #
 # WHAT: build (Python 3.10, its venv module and headers, a C compiler), test (cmocka), lint (gcc and clang),
-# cross (MinGW and clang), wine.
+# model (spin), cross (MinGW and clang), wine.
 # As root, it installs missing packages with the system's package manager. Otherwise it prints the command that does
 # so, and exits with status 1.
 set -eu
@@ -29,7 +29,7 @@ runs()
     command -v "$1" >/dev/null 2>&1
 }
 
-# Sets $missing to generic names: python venv headers compiler cmocka gcc clang mingw wine.
+# Sets $missing to generic names: python venv headers compiler cmocka gcc clang spin mingw wine.
 look()
 {
     missing=
@@ -52,6 +52,9 @@ look()
         lint)
             runs gcc || missing="$missing gcc"
             runs clang || missing="$missing clang"
+            ;;
+        model)
+            runs spin || missing="$missing spin"
             ;;
         cross)
             if [ "$(uname -sm)" != "Linux x86_64" ]; then

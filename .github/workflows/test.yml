@@ -31,7 +31,7 @@ jobs:
           init-shell: none
       - run: |
           sudo apt-get update
-          sudo apt-get install -y clang gcc-mingw-w64-x86-64-win32 libcmocka-dev nutcracker redis-server
+          sudo apt-get install -y clang gcc-mingw-w64-x86-64-win32 libcmocka-dev nutcracker redis-server spin
       - run: .ci/run ${{ github.event_name == 'push' && '--full' || '' }}
 
   # The main suite assumes Linux. These two jobs build the package with the system's compiler and run tests/platforms.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import runpy
 import shutil
 import subprocess
 import sys
@@ -14,6 +15,7 @@ from support.programs import environment
 
 ROOT = Path(__file__).resolve().parents[3]
 RUNNER = f"'{sys.executable}' '{ROOT}/tools/run_tests.py' -p support.results -p xdist.plugin"
+MODEL_CHECKER = ROOT / "tests/failover_model/check.py"
 
 HEAD = """
 import os, pathlib, subprocess, sys, warnings
@@ -154,3 +156,24 @@ def test_a_free_threaded_python_has_a_version_of_its_own(tmp_path, wanted, found
     env = {**os.environ, "PATH": str(tmp_path), "PYENV_ROOT": str(tmp_path)}
     output = subprocess.check_output(["/bin/sh", ROOT / "tools/pythons.sh", wanted], env=env, text=True)
     assert output.replace(f"{tmp_path}/", "") == f"{wanted} {found}\n"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("spin") is None, reason="spin is not installed")
+@pytest.mark.parametrize("variant", ["replicas=0", "replicas=0-no-run-id"])
+def test_a_model_search_that_runs_out_of_depth_fails(variant):
+    command = [sys.executable, MODEL_CHECKER, "--depth", "5", variant]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert (done.returncode, done.stdout.split()[:2]) == (1, [variant, "incomplete"])
+
+
+@pytest.mark.parametrize(
+    "output",
+    [
+        "",
+        "pan: reached -DMEMLIM bound\nWarning: Search not completed\ndepth reached 49, errors: 0\n",
+        "pan:1: assertion violated - invalid array index (at depth 7)\ndepth reached 7, errors: 1\n",
+    ],
+)
+def test_a_failed_model_search_proves_nothing(output):
+    assert runpy.run_path(str(MODEL_CHECKER))["verdict"](output) == "incomplete"
