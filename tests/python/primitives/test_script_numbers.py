@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import hashlib
 
+import pytest
 import redis.asyncio
 from support.servers import running_server
 from support.waiting import aeventually
@@ -77,9 +78,11 @@ def test_every_argument_is_text(run, any_server):
     async def main():
         async with recording_proxy(server) as port:
             one, other, protected = (redis.asyncio.Redis(host=server.host, port=port) for _ in range(3))
-            protect_locks(protected, replicas=0, grace=0.05)
+            protect_locks(protected, replicas=0, grace=600)
             async with one, other, protected:
-                async with Lock(protected, "job", timeout=100_000) as lock:
+                with pytest.raises(redis.ResponseError, match="grace period"):
+                    await Lock(protected, "protected").acquire(blocking=False)
+                async with Lock(one, "job", timeout=100_000) as lock:
                     await lock.reacquire()
                     await lock.extend(100_000, replace_ttl=True)
                     await lock.fence()
