@@ -226,6 +226,19 @@ def _waiting_library() -> _Library | None:
     return None
 
 
+def may_block() -> bool:
+    """Return whether the caller may block its system thread, because no hub is waiting to run."""
+    return "greenlet" not in sys.modules or _waiting_library() is None
+
+
+def native_socket_pair() -> tuple[_socket.socket, _socket.socket]:
+    """Create two connected, non-blocking sockets that belong to no hub."""
+    first, second = (_socket.socket(fileno=each.detach()) for each in socket.socketpair())
+    first.setblocking(False)
+    second.setblocking(False)
+    return first, second
+
+
 def sleep(seconds: float) -> None:
     """Like `time.sleep`, but other greenlets run even if that function is not patched."""
     library = None if _patcher_of(time.sleep) else _waiting_library()
@@ -270,9 +283,7 @@ class _Doorbell:
     """
 
     def __init__(self, library: _Library) -> None:
-        self._reader, self._writer = (_socket.socket(fileno=each.detach()) for each in socket.socketpair())
-        self._reader.setblocking(False)
-        self._writer.setblocking(False)
+        self._reader, self._writer = native_socket_pair()
         self._library, self._hub, self._generation = library, library.hub(), _fork_generation()
         self._waiting: set[Latch] = set()
         self._rung: deque[Latch] = deque()

@@ -22,7 +22,7 @@ from .._background.loop import BackgroundLoop
 from .._compat import gevent
 from .._compat.cpython import leak, start_thread
 from .._compat.event_loop import SelectorWrapper, report, start_task
-from .._core import Session, _fork_generation, _sessions
+from .._core import Session, _answer_knocks, _fork_generation, _open_gate, _read_shared, _sessions
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVarTuple, Unpack
@@ -81,6 +81,8 @@ class IOThread:
         else:
             self._selector = gevent.HidingSelector(self._selector)
             self.loop = BackgroundLoop(self._selector)
+        if cooperative is None:
+            self.loop.call_soon(self._open_gate)
         self.state = _State.SERVING
         self._get_ident = gevent.native_ident if cooperative is None else threading.get_ident
         self._ident: int | None = None  # of the thread or greenlet, while it runs the loop
@@ -90,6 +92,10 @@ class IOThread:
     def is_current(self) -> bool:
         """Return whether the caller is this thread."""
         return self._ident == self._get_ident()
+
+    def admits_caller(self) -> bool:
+        """Return whether the caller may begin an operation itself, which blocks its system thread for a moment."""
+        return self._host is None and self._ident != self._get_ident() and gevent.may_block()
 
     def latch(self) -> gevent.Latch:
         """Create a latch for the caller to wait on, which this thread releases."""
@@ -122,6 +128,14 @@ class IOThread:
         self.loop.call_soon_threadsafe(self.loop.stop)
         if self._thread is not None and not self.is_current():
             self._thread.join(_process.JOIN_TIMEOUT)
+
+    def _open_gate(self) -> None:
+        """Let calling threads wake this one without Python code: see src/python/caller.h."""
+        with contextlib.suppress(OSError):  # without descriptors, every operation runs on this thread
+            knocker, door = self._knocker_and_door = gevent.native_socket_pair()
+            self.loop.add_reader(door, _answer_knocks)
+            if (shared := _open_gate(self.loop, knocker.fileno(), door.fileno())) >= 0:
+                self.loop.add_reader(shared, _read_shared)
 
     def _on_select_error(self, cause: Exception) -> None:
         error = RuntimeError(

@@ -33,7 +33,9 @@ async def connect(connection: SyncConnection) -> Streams:
     """Run a synchronous connection's handshake on a thread, and move its socket to the running loop."""
     handshake = functools.partial(_open_socket, connection)
     sock = await in_thread(handshake, lambda unused: unused.close(), uses_pool=False)
-    if isinstance(sock, ssl.SSLSocket):
+    if type(sock) is socket.socket:  # any other class may transform the bytes
+        connection.arl_handshake.plain_socket = sock.fileno()
+    elif isinstance(sock, ssl.SSLSocket):
         sock = cast(socket.socket, _TlsSocket(sock))
     return await asyncio.open_connection(sock=sock)
 

@@ -181,6 +181,12 @@ def primary_of(client: ClusterClient, slot: int) -> Address:
         return node_address(_startup_node(client))
 
 
+def known_primary(client: ClusterClient, slot: int) -> Address | None:
+    """Like `primary_of`, for an application's thread: it takes no mutex, and catches no signal handler's exception."""
+    nodes = getattr(client.nodes_manager, "slots_cache", {}).get(slot)
+    return node_address(nodes[0]) if nodes else None
+
+
 async def load_slots(client: ClusterClient) -> None:
     """Have an asyncio client load its slot map if it has none. A synchronous client's constructor does that."""
     if (initialize := getattr(client, "initialize", None)) is not None:

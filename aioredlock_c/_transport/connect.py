@@ -96,7 +96,7 @@ async def _run_handshake(connection: Connection, route: Setup) -> Link | Excepti
             raise route.errors.ConnectionError(UNEXPECTED_DATA)
         transport = cast(asyncio.Transport, writer.transport)  # a socket's transport also reads
         address = getattr(connection, "host", ""), getattr(connection, "port", 0)
-        link = Link(transport, transport.write, reader, writer, address)
+        link = Link(transport, transport.write, reader, writer, address, socket=handshake.plain_socket)
         if str(getattr(connection, "protocol", None) or 2) != "2":  # its class rejected protocol=2
             await route.execute(link, "HELLO", 2)
         await route.after_handshake(link)

@@ -14,7 +14,7 @@ from .._log import log
 from .base import Route
 from .blocking import awaited
 from .clients import Client, awaitable_reply
-from .cluster import Node, NodeRoute, node_of, nodes_of
+from .cluster import Node, NodeRoute, known_node, node_of, nodes_of
 from .cluster_client import ClusterClient
 from .direct import DirectRoute
 from .errors import CLIENT_CLASSES, unsupported
@@ -131,6 +131,13 @@ def pool_for(client: object, name: str, redirect: str | None) -> object:
     """Return the pool that identifies the session for a key. `redirect` is a MOVED reply for that key, if any."""
     client = effective_client(client)
     return node_of(client, name, redirect) if is_cluster(client) else _pool_of(client)
+
+
+def known_pool(client: object, name: str) -> object:
+    """Like `pool_for`, for any thread and without checks. The result may be None, or have no session."""
+    client = effective_client(client)
+    pool = getattr(client, "connection_pool", None)
+    return known_node(client, name) if pool is None and is_cluster(client) else pool
 
 
 def _pool_of(client: object) -> object:

@@ -350,12 +350,14 @@ class Handshake:
         host_name: the name to verify the certificate against, while the connection's `host` is an address.
         streams: all that were opened. The library may drop a stream that is still closing.
         credentials: the arguments of AUTH, wherever the library got them.
+        plain_socket: see `Link.socket`.
     """
 
     addresses: AddressChooser
     host_name: str | None = None
     streams: list[Streams] = field(default_factory=list)
     credentials: list[str] = field(default_factory=list)
+    plain_socket: int | None = None
 
     def record_command(self, command: Sequence[object]) -> None:
         if "AUTH" in command:  # also HELLO 3 AUTH

@@ -27,7 +27,7 @@ from .direct import MIN_FAILOVER_BUDGET, DirectRoute
 from .overrides import is_customized, is_library_code
 from .redact import hide
 from .redis_py import Pool, Sentinel, SentinelPool, address_source, forced_primary_host, settings_of, text_of
-from .resp import Address, Link, Reply, packed, pipeline, split
+from .resp import Address, Journal, Link, Reply, packed, pipeline, split
 
 # Right after a promotion, the sentinel that leads the failover publishes on the first channel and the others on the
 # second. The leader uses the second only when all replicas have followed, a second or more later.
@@ -104,15 +104,7 @@ class SentinelRoute(DirectRoute):
         # Set now, because a failover may be announced before the session takes the link.
         self._primaries[link.address] = primary
         self._session, self.address = weakref.ref(session), link.address
-
-        def record_and_write(data: bytes) -> None:
-            writes, now = self._recent_writes, _monotonic()
-            while writes and writes[0][0] < now - RELEASE_REPLAY_WINDOW:
-                writes.popleft()
-            writes.append((now, data))
-            link.write(data)
-
-        return link._replace(write=record_and_write)
+        return link._replace(journal=Journal(self._recent_writes, RELEASE_REPLAY_WINDOW))
 
     async def after_handshake(self, link: Link) -> None:
         hello = await self.execute(link, "HELLO", 2)

@@ -16,6 +16,9 @@ const char *events_cause(enum arl_cause cause);
 void events_end_operation(struct session *session, struct hold *hold, enum arl_cause cause, PyObject *error,
                           arl_ns now);
 
+/* Queues a call of one of the session's methods for the loop. `arguments` is a tuple. */
+void events_call_later(struct session *session, const char *method, PyObject *arguments);
+
 /* The hold is about to give up its handle: an extension in progress fails. */
 void events_cancel_extension(struct hold *hold);
 

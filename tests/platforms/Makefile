@@ -49,7 +49,7 @@ $(OUT)/windows/%.o: %.c $(INPUTS) $(WINDOWS)/.made
 	@$(MINGW) $(WINDOWS_FLAGS) -c $< -o $@
 
 $(OUT)/windows/_core.pyd: $(SOURCES:%.c=$(OUT)/windows/%.o)
-	@$(MINGW) -shared -static-libgcc $^ $(WINDOWS)/python$(subst .,,$(CROSS_PYTHON)).dll -lbcrypt -o $@
+	@$(MINGW) -shared -static-libgcc $^ $(WINDOWS)/python$(subst .,,$(CROSS_PYTHON)).dll -lbcrypt -lws2_32 -o $@
 
 # MSVC does not run here. This rejects what it lacks: GNU extensions and variable-length arrays. It also finds code that
 # expects a 64-bit `long`.
