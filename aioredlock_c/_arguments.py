@@ -203,6 +203,8 @@ def key_text(argument: str, value: object, max_bytes: int = MAX_NAME_BYTES) -> s
 
 def lock_name(value: object) -> str | bytes:
     """Return the name of a Lock as plain text or bytes."""
+    if type(value) is str and value.isascii() and 1 <= len(value) <= MAX_NAME_BYTES:
+        return value
     if isinstance(value, (bytes, bytearray, memoryview)):
         name = bytes(value)
         if not 1 <= len(name) <= MAX_NAME_BYTES:

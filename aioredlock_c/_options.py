@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import functools
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple
 
@@ -115,6 +116,35 @@ def lock_options(
     Raises:
         TypeError, ValueError: An argument is invalid.
     """
+    arguments = (
+        timeout,
+        sleep,
+        blocking,
+        blocking_timeout,
+        thread_local,
+        raise_on_release_error,
+        renew,
+        stall_limit,
+        yield_to_pollers,
+        lease,
+    )
+    # Validating costs more than the rest of a lock's constructor. Other objects may change, or be unhashable.
+    is_constant = _CONSTANT_TYPES.issuperset(map(type, arguments))
+    return (_remembered_options if is_constant else _validated_options)(*arguments)
+
+
+def _validated_options(
+    timeout: Seconds | None,
+    sleep: Seconds,
+    blocking: bool,
+    blocking_timeout: Seconds | None,
+    thread_local: bool,
+    raise_on_release_error: bool,
+    renew: bool | None,
+    stall_limit: Seconds,
+    yield_to_pollers: bool,
+    lease: Seconds | None,
+) -> LockOptions:
     if lease is not None:
         if timeout is not None or not (renew is None or renew):
             other = "renew=False" if timeout is None else "timeout"
@@ -134,6 +164,12 @@ def lock_options(
         _arguments.seconds("stall_limit", stall_limit),
         bool(yield_to_pollers),
     )
+
+
+_CONSTANT_TYPES = frozenset({type(None), bool, int, float})
+_remembered_options: Callable[..., LockOptions] = functools.lru_cache(maxsize=128, typed=True)(
+    _validated_options
+)
 
 
 @dataclass(frozen=True)

@@ -57,6 +57,7 @@ class _Traits(NamedTuple):
 
     blocking: bool
     helper: str | None  # one of _CLIENT_HELPERS
+    has_known_pool: bool  # its connections are those of a supported library
 
 
 def _traits_of(client: object) -> _Traits:
@@ -74,7 +75,9 @@ def _classify(client_class: type, connection_class: type | None) -> _Traits:
         if base.__name__ in _CLIENT_HELPERS and library_of(base)
     ]
     return _Traits(
-        library in ("redis", "valkey") and not module.startswith("asyncio"), next(iter(helpers), None)
+        library in ("redis", "valkey") and not module.startswith("asyncio"),
+        next(iter(helpers), None),
+        bool(library_of(connection_class)),
     )
 
 
@@ -124,6 +127,12 @@ def pools_of(client: object, blocking: bool = False) -> Sequence[object]:
         raise TypeError(f"redis must be the client itself, not its {traits.helper}")
     if blocking is not traits.blocking and not isinstance(client, Relay):
         raise unsupported(client, blocking)
+    if (
+        traits.has_known_pool
+        and getattr(pool := pool_or_client(client), "is_master", True)
+        and pool is not client
+    ):
+        return [pool]  # the usual case, without classifying it again
     return nodes_of(client) if is_cluster(client) else [_pool_of(client)]
 
 

@@ -21,13 +21,24 @@ static void recover(PyObject *self, const char *method, PyObject *progress)
     PyErr_SetRaisedException(error);
 }
 
+/* Like PyObject_GetAttrString, but only an interned name is found in the type's cache. */
+static PyObject *attribute(PyObject *self, const char *text)
+{
+    PyObject *name = PyUnicode_InternFromString(text);
+    PyObject *value = name == NULL ? NULL : PyObject_GetAttr(self, name);
+
+    Py_XDECREF(name);
+    return value;
+}
+
 /* Calls self.<method>(progress, *args), and self.<recovery>(progress) if that raises. */
 static PyObject *guarded(PyObject *self, const char *method, const char *recovery, PyObject *const *args,
                          Py_ssize_t nargs)
 {
     /* A class without __init__, so no Python code runs here. */
-    PyObject *progress = PyObject_CallMethod(self, "_arl_progress", NULL);
-    PyObject *function = progress == NULL ? NULL : PyObject_GetAttrString(self, method);
+    PyObject *progress_class = attribute(self, "_arl_progress");
+    PyObject *progress = progress_class == NULL ? NULL : PyObject_CallNoArgs(progress_class);
+    PyObject *function = progress == NULL ? NULL : attribute(self, method);
     PyObject *all[MAX_ARGUMENTS + 1] = {progress}, *result = NULL;
 
     for (Py_ssize_t i = 0; i < nargs; i++)
@@ -43,6 +54,7 @@ static PyObject *guarded(PyObject *self, const char *method, const char *recover
     }
     Py_XDECREF(function);
     Py_XDECREF(progress);
+    Py_XDECREF(progress_class);
     return result;
 }
 
