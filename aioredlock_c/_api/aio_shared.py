@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from asyncio import sleep  # applications' tests replace asyncio.sleep
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TypeVar
 
+from .._compat.event_loop import sleep
 from .._compat.frames import Scope, scope_of
 from .._core import _acquirers, _add_acquirer
 from .._events import observe

@@ -11,6 +11,7 @@ import selectors
 import sys
 import types
 import weakref
+from asyncio import sleep as sleep  # for modules that may be loaded while a test has replaced asyncio.sleep
 from asyncio.selector_events import BaseSelectorEventLoop
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, TypeVar
