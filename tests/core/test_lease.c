@@ -29,8 +29,43 @@ static void no_renewal_is_far_away(void **state)
     struct arl_lease lease;
     arl_lease_begin(&lease, 0, 24 * HOUR, ARL_NEVER, 0);
     arl_lease_pass(&lease, 24 * HOUR, true, &dice, 0);
-    assert_in_range(lease.renew_at, 54 * ARL_SECOND, 60 * ARL_SECOND);
+    assert_in_range(lease.renew_at, 52800 * ARL_MS, 60 * ARL_SECOND);
     assert_int_equal(arl_lease_patience(&lease), 60 * ARL_SECOND);
+}
+
+/* Returns when a lease that was granted at `now` is renewed or checked. */
+static arl_ns planned(arl_ns ttl, bool renewed, struct arl_random *random, arl_ns now)
+{
+    struct arl_lease lease;
+    arl_lease_begin(&lease, now, ttl, ARL_NEVER, now);
+    arl_lease_pass(&lease, ttl, renewed, random, now);
+    return lease.renew_at;
+}
+
+static void renewals_share_their_times(void **state)
+{
+    (void)state;
+    const arl_ns slot = 20 * ARL_MS;
+    for (arl_ns now = HOUR; now < HOUR + ARL_SECOND; now += ARL_MS + 1)
+        assert_int_equal(planned(3 * ARL_SECOND, true, &dice, now) % slot, 0);
+}
+
+static void rounding_never_delays_a_renewal(void **state)
+{
+    (void)state;
+    for (arl_ns ttl = 10 * ARL_MS; ttl < 9 * ARL_SECOND; ttl += ttl / 100) {
+        struct arl_random same = dice;
+        arl_ns now = HOUR + 7 * ttl;
+        arl_ns exact = planned(ttl, false, &same, now); /* a check has the same jitter, and is not rounded */
+        assert_in_range(planned(ttl, true, &dice, now), exact - ttl / 150, exact);
+        assert_in_range(exact - now, ttl / 3 - ttl / 30, ttl / 3);
+    }
+}
+
+static void a_ttl_may_be_too_short_for_slots(void **state)
+{
+    (void)state;
+    assert_int_equal(planned(1, true, &dice, HOUR), HOUR);
 }
 
 static void a_longer_ttl_is_asked_for_at_once(void **state)
@@ -89,6 +124,9 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(belief_ends_before_the_server_does),
         cmocka_unit_test(no_renewal_is_far_away),
+        cmocka_unit_test(renewals_share_their_times),
+        cmocka_unit_test(rounding_never_delays_a_renewal),
+        cmocka_unit_test(a_ttl_may_be_too_short_for_slots),
         cmocka_unit_test(a_longer_ttl_is_asked_for_at_once),
         cmocka_unit_test(standby_has_its_limits),
         cmocka_unit_test(schedules),
