@@ -81,6 +81,8 @@ void arl_check(const struct arl_engine *engine)
     assert(count.left == engine->left);
     check_submissions(engine);
     assert(engine->connected || arl_outbox_first(&engine->outbox, false, ARL_NEVER) == NULL);
+    for (int i = 0; i < ARL_CLASSES; i++)
+        assert(engine->outbox.may_have_unwritten || arl_link_alone(&engine->outbox.to_write[i]));
     uint32_t in_flight = 0;
     ARL_EACH (const struct arl_request, request, &engine->outbox.unanswered)
         in_flight += request->weight;
