@@ -12,16 +12,35 @@ thread, acquires, renews and releases the locks of all threads. Using a lock on 
 raises `RuntimeError`.
 """
 
+from typing import TYPE_CHECKING
+
+from .._compat.lazy_names import lazy_names as _lazy_names
 from .._session.protection import protect_locks
 from .._session.stats import LockStats, stats
 from ..exceptions import LockError, LockLostError, LockNotAcquiredError, LockNotOwnedError
 from ..owner import label_locks
-from ..watching import LockEvent, watch_locks
-from .decorator import locked
-from .hold import Hold
 from .lock import Lock
-from .reentrant import MultiLock, ReadWriteLock, RLock
-from .semaphore import Semaphore
+
+if TYPE_CHECKING:  # bundlers such as PyInstaller follow these imports too
+    from ..watching import LockEvent, watch_locks
+    from .decorator import locked
+    from .hold import Hold
+    from .reentrant import MultiLock, ReadWriteLock, RLock
+    from .semaphore import Semaphore
+else:  # hidden from type checkers, which would accept any name
+    __getattr__, __dir__ = _lazy_names(
+        __name__,
+        {
+            "LockEvent": "..watching",
+            "watch_locks": "..watching",
+            "locked": ".decorator",
+            "Hold": ".hold",
+            "MultiLock": ".reentrant",
+            "ReadWriteLock": ".reentrant",
+            "RLock": ".reentrant",
+            "Semaphore": ".semaphore",
+        },
+    )
 
 __all__ = [
     "Hold",
