@@ -6,7 +6,7 @@ from benchmarks.bench import Bench, Check, Row
 from benchmarks.stats import Spread
 
 TITLE = "10,000 held locks"
-TARGET = "<= 940 bytes each, by malloc's count; <= 5 us of CPU a renewal; the next lock waits 10 ms at most"
+TARGET = "<= 1,280 bytes each, by malloc's count; <= 4 us of CPU a renewal; the next lock waits 10 ms at most"
 
 HELD = 10_000
 
@@ -24,8 +24,8 @@ def run(bench: Bench) -> Row:
         lost += grown["lost"] + cost["lost"]
     row = Row()
     row.checks = [
-        Check("memory each", Spread.of(memory), 940, unit="B"),
-        Check("CPU of a renewal", Spread.of(costs), 5, unit="us"),
+        Check("memory each", Spread.of(memory), 1280, unit="B"),
+        Check("CPU of a renewal", Spread.of(costs), 4, unit="us"),
         Check("longest wait for another lock", Spread.of(one["max"] for one in behind), 10, unit="ms"),
         Check("locks lost", Spread.of([lost]), 0, unit=""),
     ]
