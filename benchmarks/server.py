@@ -12,6 +12,7 @@ import tempfile
 import time
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 START_SECONDS = 10.0
 
@@ -93,12 +94,18 @@ def free_port() -> int:
 
 
 @contextlib.contextmanager
-def running(cpus: Collection[int] = ()) -> Iterator[Server]:
-    """A server for the time of the block."""
-    port = free_port()
+def running(
+    cpus: Collection[int] = (), *, config: str = "", port: int | None = None, sentinel: bool = False
+) -> Iterator[Server]:
+    """A server for the time of the block. `config` is the text of its configuration file."""
+    port = port or free_port()
     with tempfile.TemporaryDirectory(prefix="bench-server-") as folder:
-        words = [find_server(), "--port", str(port), "--bind", "127.0.0.1", "--dir", folder]
+        file = Path(folder, "server.conf")
+        file.write_text(f"{config}\n")
+        words = [find_server(), str(file), "--port", str(port), "--bind", "127.0.0.1", "--dir", folder]
         words += ["--save", "", "--appendonly", "no", "--daemonize", "no"]
+        if sentinel:
+            words.append("--sentinel")
         with pinned(cpus):
             process = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:

@@ -1,3 +1,14 @@
 """One module for each part of a run. Each has TITLE, TARGET (as text) and `run(bench) -> Row`."""
 
-ORDER = ("tasks", "sync", "held", "handed_over", "joiner", "semaphore", "migration", "outages", "protected")
+ORDER = (
+    "tasks",
+    "sync",
+    "threads",
+    "held",
+    "handed_over",
+    "joiner",
+    "semaphore",
+    "migration",
+    "outages",
+    "protected",
+)
