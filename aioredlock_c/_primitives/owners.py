@@ -6,7 +6,7 @@ import asyncio
 import threading
 import weakref
 from types import FrameType
-from typing import Literal, NamedTuple, Protocol, TypeAlias
+from typing import Literal, Protocol, TypeAlias
 
 from .._compat import gevent
 from .._compat.event_loop import require_loop, running_loop
@@ -85,16 +85,17 @@ def _identify(mutex: Mutex, mode: Mode) -> _KeyId:
     return _fork_generation(), id(pool_or_client(effective_client(mutex.client))), mutex.server_key, mode
 
 
-class Caller(NamedTuple):
-    """A task or a thread."""
+class Caller:
+    """A task or a thread.
 
-    owner: Owner
-    holdings: Holdings
+    Attributes:
+        ref: Its identity. Unlike a thread ID, it never equals that of a later thread.
+    """
 
-    @property
-    def ref(self) -> CallerRef:
-        """Its identity. Unlike a thread ID, it never equals that of a later thread."""
-        return self.holdings.ref
+    __slots__ = ("holdings", "owner", "ref")
+
+    def __init__(self, owner: Owner, holdings: Holdings) -> None:
+        self.owner, self.holdings, self.ref = owner, holdings, holdings.ref
 
 
 _of_tasks: weakref.WeakKeyDictionary[asyncio.Task[object], Holdings] = weakref.WeakKeyDictionary()
@@ -105,7 +106,9 @@ _of_threads = gevent.native_local()
 def calling_task() -> Caller:
     """Return the running task. Without one, every call is a different caller."""
     task = asyncio.current_task(require_loop())
-    return Caller(task, Holdings() if task is None else _of_tasks.setdefault(task, Holdings(task)))
+    if task is None:
+        return Caller(None, Holdings())
+    return Caller(task, _of_tasks.get(task) or _of_tasks.setdefault(task, Holdings(task)))
 
 
 def calling_thread() -> Caller:

@@ -52,8 +52,8 @@ _mutexes: dict[int, threading.RLock] = {}  # by fork generation: a child may inh
 
 
 def _mutex() -> threading.RLock:
-    """Return the mutex for `_closed` and `_remembered`. It is reentrant because finalizers call `remember`."""
-    return _mutexes.setdefault(_fork_generation(), threading.RLock())
+    """Return the mutex for the counters and `_remembered`. It is reentrant because finalizers call `remember`."""
+    return _mutexes.get(_fork_generation()) or _mutexes.setdefault(_fork_generation(), threading.RLock())
 
 
 class _Stats(dict[str, int]):
@@ -68,7 +68,10 @@ class _Stats(dict[str, int]):
 
 
 def _closed_counts(pool: object, scope: object) -> Counter[str]:
-    return _closed.setdefault(pool, weakref.WeakKeyDictionary()).setdefault(scope, Counter())
+    try:
+        return _closed[pool][scope]
+    except KeyError:
+        return _closed.setdefault(pool, weakref.WeakKeyDictionary()).setdefault(scope, Counter())
 
 
 def _session_counts(session: Session) -> dict[str, int]:
@@ -84,12 +87,13 @@ class Tally:
     The engine does not count the holds that are marked `internal_wait` or `internal_hold`.
     """
 
-    __slots__ = ("__weakref__", "gauge", "generation", "loop", "pool")
+    __slots__ = ("__weakref__", "_totals", "gauge", "generation", "loop", "pool")
 
     def __init__(self, client: object) -> None:
         self.pool = pool_or_client(effective_client(client))
         self.loop, self.generation = asyncio.get_running_loop(), _fork_generation()
         self.gauge: str | None = "waiting_now"
+        self._totals = _closed_counts(self.pool, self.loop), _closed_counts(self.pool, self.pool)
         _tallies.add(weakref.ref(self, _tallies.discard))
 
     def acquired(self) -> None:
@@ -107,8 +111,8 @@ class Tally:
     def count(self, counter: str) -> None:
         """Add one to a counter."""
         with _mutex():
-            for scope in (self.loop, self.pool):
-                _closed_counts(self.pool, scope)[counter] += 1
+            for total in self._totals:
+                total[counter] += 1
 
 
 def has_waiting_tally(loop: asyncio.AbstractEventLoop) -> bool:
