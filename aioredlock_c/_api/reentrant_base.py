@@ -10,7 +10,7 @@ from .. import _arguments
 from .._arguments import LockName, Seconds
 from .._compat.frames import Scope
 from .._options import DEFAULT_STALL_LIMIT, DEFAULT_TTL, LockOptions, WaitPolicy, lock_options
-from .._primitives.all_of import acquire_all
+from .._primitives.all_of import acquire_all, acquire_one
 from .._primitives.hold import KeyHold
 from .._primitives.hold_group import Algorithm, HoldGroup
 from .._primitives.mutex import Mutex
@@ -93,9 +93,13 @@ class ReentrantBase(SharedBase[HoldGroup, HandleT], _NotCopyable):
         _arguments.check_on_lost(on_lost, threaded=self._arl_threaded)
         pools_of(redis, self._arl_threaded)
         self.redis = redis
-        self.names = tuple(sorted({decoded(redis, name) for name in names}))
-        hidden = len(self.names) - NAMES_SHOWN
-        self.name = ", ".join(self.names[:NAMES_SHOWN]) + (f" and {hidden} more" if hidden > 0 else "")
+        if len(names) == 1:
+            self.name = decoded(redis, names[0])
+            self.names = (self.name,)
+        else:
+            self.names = tuple(sorted({decoded(redis, name) for name in names}))
+            hidden = len(self.names) - NAMES_SHOWN
+            self.name = ", ".join(self.names[:NAMES_SHOWN]) + (f" and {hidden} more" if hidden > 0 else "")
         if mode != "exclusive":
             check_supported(redis, self.name)
         self._arl_given_names, self._arl_options, self._arl_mode = names, options, mode
@@ -113,13 +117,17 @@ class ReentrantBase(SharedBase[HoldGroup, HandleT], _NotCopyable):
         return self._arl_given_names
 
     def _arl_algorithm(self, server_keys: Sequence[str]) -> Algorithm:
-        mutexes = [
-            Mutex(self.redis, decoded(self.redis, name), key, self._arl_options)
-            for name, key in zip(self._arl_given_names, server_keys, strict=True)
-        ]
-        if self._arl_mode == "exclusive":
+        if len(server_keys) > 1:
+            mutexes = [
+                Mutex(self.redis, decoded(self.redis, name), key, self._arl_options)
+                for name, key in zip(self._arl_given_names, server_keys, strict=True)
+            ]
             return functools.partial(acquire_all, mutexes)
-        lock = ReadWrite(mutexes[0], self._arl_options.timeout or DEFAULT_TTL)
+        name = decoded(self.redis, self._arl_given_names[0])
+        mutex = Mutex(self.redis, name, server_keys[0], self._arl_options)
+        if self._arl_mode == "exclusive":
+            return functools.partial(acquire_one, mutex)
+        lock = ReadWrite(mutex, self._arl_options.timeout or DEFAULT_TTL)
         return lock.acquire_read if self._arl_mode == "read" else lock.acquire_write
 
     async def _arl_new_hold(

@@ -1,4 +1,4 @@
-"""Acquire all of several mutexes, reentrantly: the algorithm of RLock and MultiLock."""
+"""Acquire one mutex or all of several, reentrantly: the algorithms of RLock and MultiLock."""
 
 from __future__ import annotations
 
@@ -11,6 +11,18 @@ from .inner_hold import InnerHold
 from .mutex import Mutex
 from .owners import Caller
 from .steps import BusyError, Steps, run_steps
+
+
+async def acquire_one(mutex: Mutex, group: HoldGroup, caller: Caller, wait: WaitPolicy) -> bool:
+    """An `Algorithm`, once `mutex` is bound. A single key needs no `Steps`: the engine handles its whole wait."""
+    hold = caller.holdings.find(mutex, "exclusive")
+    if hold is None:
+        hold = await InnerHold.of(mutex, caller.owner).acquire(wait)
+        if hold is None:
+            return False
+        caller.holdings.add(mutex, "exclusive", hold)
+    group.add(hold)
+    return True
 
 
 async def acquire_all(mutexes: Sequence[Mutex], group: HoldGroup, caller: Caller, wait: WaitPolicy) -> bool:

@@ -16,7 +16,7 @@ from .._transport.clients import Client
 from ..exceptions import LockError, LockLostError, Reason, lock_error
 from .hold import NOT_HELD, ReleaseOutcome
 from .inner_hold import InnerHold, KeyUser
-from .operation import Batch
+from .operation import release_together
 from .owners import Caller
 from .protocols import LossCallback
 
@@ -71,7 +71,8 @@ class HoldGroup:
 
     def remaining(self) -> float:
         """See `Hold`."""
-        return min((hold.remaining() for hold in self.holds), default=0.0)
+        holds = self.holds
+        return holds[0].remaining() if len(holds) == 1 else min(map(InnerHold.remaining, holds), default=0.0)
 
     # ---- losses ----
 
@@ -130,7 +131,7 @@ class HoldGroup:
 
     async def release(self) -> None:
         """See `Hold`. Keys that another level of re-entry still uses stay held."""
-        was_held, holds, batch = self.remaining() > 0, self.holds, Batch()
+        was_held, holds = self.remaining() > 0, self.holds
         if running_loop() is not self._tally.loop and any(hold.remaining() > 0 for hold in holds):
             raise RuntimeError(
                 f"lock {self.key!r} is held on another event loop: use and release it on the loop that acquired it"
@@ -140,24 +141,19 @@ class HoldGroup:
             raise lock_error(LockError, self.redis, self.key, "is not held: it was already released")
         self._record_loss(holds)
         self.release_outcome = ReleaseOutcome.UNCONFIRMED  # if this call is cancelled
-        unused = self._leave()
+        unused, failure = self._leave(), None
         try:
-            for hold in unused:
-                await hold.before_release()
-        finally:
-            for hold in unused:
-                hold.start_release(batch)
-        await batch.wait()
+            await (unused[0].release_parts() if len(unused) == 1 else release_together(unused))
+        except Exception as error:
+            failure = error
         self._record_loss(unused)
-        for hold in unused:
-            await hold.after_release()
-        outcomes = {hold.release_outcome for hold in unused}
+        outcomes = [hold.release_outcome for hold in unused]
         if not was_held or ReleaseOutcome.NOT_HELD in outcomes:
             self.release_outcome = ReleaseOutcome.NOT_HELD
             raise (self.loss_error() if self._lost else lock_error(LockError, self.redis, self.key, NOT_HELD))
-        if batch.errors:
+        if failure is not None:
             self.release_failed = True
-            raise batch.errors[0]
+            raise failure
         if ReleaseOutcome.UNCONFIRMED not in outcomes:
             self.release_outcome = ReleaseOutcome.RELEASED
 
@@ -169,7 +165,9 @@ class HoldGroup:
     def _leave(self) -> list[InnerHold]:
         """Stop using the keys. Return those without another user, the last first, so that a waiter finds all free."""
         self._tally.end("released" if self.open and self.remaining() > 0 else None)
-        holds, self.holds, self.open = self.holds, [], False
+        holds, self.holds, self.open, unused = self.holds, [], False, []
         for hold in reversed(holds):
             hold.users.discard(self._references.pop())
-        return [hold for hold in reversed(holds) if not hold.users]
+            if not hold.users:
+                unused.append(hold)
+        return unused

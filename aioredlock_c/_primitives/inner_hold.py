@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
+from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Protocol
 
 from .._compat.frames import Scope, is_suspended
@@ -58,8 +59,9 @@ class InnerHold(KeyHold):
         """Return this hold and those that end with it."""
         return (self,)
 
-    async def before_release(self) -> None:
-        """Detect a loss that the release itself would miss."""
+    def release_parts(self) -> Awaitable[None]:
+        """Like `release`, for the key and the state that goes with it."""
+        return self.release()
 
     def start_release(self, batch: Batch) -> None:
         """End the hold now. `batch` receives the outcome."""

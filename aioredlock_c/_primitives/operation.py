@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from typing import Protocol, TypeVar
 
 from .._core import Operation
@@ -75,3 +76,13 @@ class Batch:
         self.set_result(None)
         if isinstance(error, (KeyboardInterrupt, SystemExit)):  # from a signal handler
             raise error
+
+
+async def release_together(holds: Iterable[KeyHold]) -> None:
+    """Release keys in one round trip, and raise the first error."""
+    batch = Batch()
+    for hold in holds:
+        batch.start(hold, hold.release())
+    await batch.wait()
+    if batch.errors:
+        raise batch.errors[0]
