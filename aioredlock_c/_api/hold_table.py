@@ -22,6 +22,7 @@ ItemT = TypeVar("ItemT")
 
 # Kept for their release() or exit. A program may also leave every permit to its timeout, or never call __exit__.
 MAX_ENDED_HOLDS = 1000
+MAX_RECENT_BLOCKS = 16  # an exit searches them one by one
 
 
 @dataclass(eq=False, slots=True)
@@ -65,16 +66,31 @@ class Entry(Generic[HoldT, HandleT]):
 class HoldTable(Generic[HoldT, HandleT]):
     """Keeps the holds of a lock alive. A caller of `release()` gets only its own.
 
+    Most blocks end where they began, and soon. So a block is indexed only when a call needs more than the first choice.
+
     A synchronous object changes its table only on the I/O thread, where no signal interrupts.
     """
 
     def __init__(self) -> None:
         self._entries: dict[int, Entry[HoldT, HandleT]] = {}  # by number, oldest first
         self._index: dict[Hashable, dict[Entry[HoldT, HandleT], None]] = {}  # ordered sets, oldest first
+        self._recent: dict[Entry[HoldT, HandleT], bool] = {}  # blocks that are newer than all of `_entries`
         self._sweep_in = 0  # additions
 
     def add(self, entry: Entry[HoldT, HandleT]) -> None:
         """Keep an entry."""
+        if entry.in_block and len(self._recent) < MAX_RECENT_BLOCKS:
+            self._recent[entry] = True
+        else:
+            self._index_recent()
+            self._add_to_index(entry)
+
+    def _index_recent(self) -> None:
+        for entry in self._recent.copy():
+            if self._recent.pop(entry, False):
+                self._add_to_index(entry)
+
+    def _add_to_index(self, entry: Entry[HoldT, HandleT]) -> None:
         self._sweep_in -= 1
         if self._sweep_in <= 0:
             self._sweep()
@@ -90,7 +106,7 @@ class HoldTable(Generic[HoldT, HandleT]):
 
     def discard(self, entry: Entry[HoldT, HandleT]) -> None:
         """Forget an entry."""
-        if self._entries.pop(entry.number, None) is not None:
+        if not self._recent.pop(entry, False) and self._entries.pop(entry.number, None) is not None:
             for key in entry.index_keys():
                 del self._index[key][entry]
                 if not self._index[key]:
@@ -113,16 +129,28 @@ class HoldTable(Generic[HoldT, HandleT]):
 
     def take_for_release(self, caller: CallerRef) -> Entry[HoldT, HandleT] | None:
         """Return the entry that `release()` gives back, or None if nothing is held."""
+        self._index_recent()
         entry = next((each for each in self._newest_first(caller) if each.open), None)
         if entry is not None and not entry.in_block:  # a block's exit must still find it
             self.discard(entry)
         return entry
 
+    def _recent_block(self, caller: CallerRef, scope: Scope) -> Entry[HoldT, HandleT] | None:
+        for entry in reversed(self._recent.copy()):
+            if entry.caller == caller and entry.scope == scope:
+                return entry
+        return None
+
     def take_for_exit(self, callers: Sequence[CallerRef], scope: Scope) -> Entry[HoldT, HandleT] | None:
         """Remove and return the entry that an exit gives back, or None if nothing is held."""
+        entry = self._recent_block(callers[0], scope) or next(self._newest_first((scope, callers[0])), None)
+        if entry is not None and entry.open:
+            self.discard(entry)
+            return entry
+        self._index_recent()
         # The first three choices only spare `ended_by_exit` the entries that it would not prefer.
         entry = (
-            next(self._newest_first((scope, callers[0])), None)
+            entry
             or ended_by_exit(list(self._index.get(scope, ())), scope, callers)
             or ended_by_exit(list(filter(is_manual, self._index.get(callers[0], ()))), scope, callers)
             or ended_by_exit(list(self._entries.values()), scope, callers)
@@ -162,17 +190,20 @@ class _Queue(Generic[ItemT]):
                 self._items.append(item)
 
 
+_key_of = operator.attrgetter("key")
+
+
 class PermitTable(HoldTable[KeyHold, HandleT]):
     """The table of a semaphore. As with the standard ones, any task or thread may release what `acquire()` took."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._acquired, self._lost = _Queue[int](int), _Queue[int](int)
-        self._discarded: _Queue[weakref.KeyedRef[int, HandleT]] = _Queue(operator.attrgetter("key"))
+        self._acquired: _Queue[int] = _Queue(int)
+        self._lost: _Queue[int] = _Queue(int)
+        self._discarded: _Queue[weakref.KeyedRef[int, HandleT]] = _Queue(_key_of)
 
-    def add(self, entry: Entry[KeyHold, HandleT]) -> None:
-        """See `HoldTable`."""
-        super().add(entry)
+    def _add_to_index(self, entry: Entry[KeyHold, HandleT]) -> None:
+        super()._add_to_index(entry)
         if not entry.in_block:
             self._acquired.append(entry.number)
             entry.hold.entry_number, entry.hold.note_loss = entry.number, self._lost.append
@@ -200,10 +231,12 @@ class PermitTable(HoldTable[KeyHold, HandleT]):
 
     def held_names(self) -> set[str]:
         """Return the names of the permits that are held now. Any thread."""
-        return {entry.hold.key for entry in self._entries.copy().values() if entry.remaining() > 0}
+        entries = *self._recent.copy(), *self._entries.copy().values()
+        return {entry.hold.key for entry in entries if entry.remaining() > 0}
 
     def take_for_release(self, caller: CallerRef) -> Entry[KeyHold, HandleT] | None:
         """See `HoldTable`."""
+        self._index_recent()
         entry = next((each for each in self._newest_first(caller) if self._is_available(each.number)), None)
         if entry is None:
             oldest = self._first(self._acquired)
