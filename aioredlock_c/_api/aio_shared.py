@@ -64,43 +64,41 @@ class SharedByTasks(SharedBase[HoldT, HandleT]):
 
     async def _arl_acquire(self, wait: WaitPolicy, scope: Scope, *, in_block: bool) -> HandleT | None:
         check_cancellable(self._arl_on_lost, self.name, in_block=in_block)
-        caller = calling_task()
-        # A failure may need no I/O. A caller that retries at once must not keep the holder from running.
-        try:
-            handle = await self._arl_observed_acquire(caller, wait, scope, in_block)
-        except Exception:
-            await sleep(0)
-            raise
-        if handle is None and wait.timeout < MIN_WAIT:
-            await sleep(0)
-        return handle
-
-    async def _arl_observed_acquire(
-        self, caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
-    ) -> HandleT | None:
+        caller, rest = calling_task(), wait
         observation = observe(self, self.redis, self.name, threaded=False)
         self._arl_acquiring += 1
         try:
             server_keys = []
             for name in self._arl_names():
                 if not isinstance(name, str) or may_rewrite_keys(self.redis):
-                    name, wait = await resolve(self.redis, name, wait)
+                    name, rest = await resolve(self.redis, name, rest)
                 server_keys.append(name)
-            entry = await self._arl_take(server_keys, caller, wait, scope, in_block)
+            hold = await self._arl_new_hold(server_keys, caller, rest, scope, in_block)
         except BaseException as error:
+            self._arl_acquiring -= 1
             if observation is not None:
                 observation.wait_failed(error)
+            # A failure may need no I/O. A caller that retries at once must not keep the holder from running.
+            if isinstance(error, Exception):
+                await sleep(0)
             raise
-        finally:
-            self._arl_acquiring -= 1
-        handle = None if entry is None else self._arl_handle(entry)
-        if entry is not None and isinstance(caller.owner, asyncio.Task):
+        self._arl_acquiring -= 1
+        handle = None if hold is None else self._arl_keep(hold, caller, scope, in_block)
+        if observation is not None:
+            holding.report_wait(observation, hold)
+        if hold is None and wait.timeout < MIN_WAIT:  # likewise
+            await sleep(0)
+        return handle
+
+    def _arl_keep(self, hold: HoldT, caller: Caller, scope: Scope, in_block: bool) -> HandleT:
+        entry = self._arl_new_entry(hold, caller, scope, in_block)
+        self._arl_table.add(entry)
+        handle = self._arl_handle(entry)
+        if isinstance(caller.owner, asyncio.Task):
             if in_block and is_manual(entry):
                 _add_acquirer(caller.ref)
             elif not in_block and self._arl_options.renewed:
-                caller.holdings.warn_if_task_fails(caller.owner, entry.hold)
-        if observation is not None:
-            holding.report_wait(observation, None if entry is None else entry.hold)
+                caller.holdings.warn_if_task_fails(caller.owner, hold)
         return handle
 
     def _arl_hold_to_release(self) -> HoldT:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from typing import NoReturn, SupportsIndex
 
 from .. import _arguments
@@ -23,7 +23,7 @@ from .._transport.prefixes import decoded
 from .._transport.queries import key_exists
 from ..exceptions import LockError, LockNotAcquiredError, lock_error
 from . import holding
-from .hold_table import HandleT, HoldTable
+from .hold_table import Entry, HandleT, HoldTable
 from .runner import Runner
 from .shared_base import SharedBase
 
@@ -130,19 +130,21 @@ class ReentrantBase(SharedBase[HoldGroup, HandleT], _NotCopyable):
         lock = ReadWrite(mutex, self._arl_options.timeout or DEFAULT_TTL)
         return lock.acquire_read if self._arl_mode == "read" else lock.acquire_write
 
-    async def _arl_new_hold(
+    def _arl_new_hold(
         self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
-    ) -> HoldGroup | None:
+    ) -> Awaitable[HoldGroup | None]:
         algorithm = self._arl_algorithm(server_keys)
-        group = HoldGroup(self.redis, self.name, scope)
-        if not await group.acquire(algorithm, caller, wait):
-            return None
-        for hold in group.holds:
-            if len(hold.users) == 1:  # not re-entered
-                for part in hold.parts():
+        return HoldGroup(self.redis, self.name, scope).acquire(algorithm, caller, wait)
+
+    def _arl_new_entry(
+        self, hold: HoldGroup, caller: Caller, scope: Scope, in_block: bool
+    ) -> Entry[HoldGroup, HandleT]:
+        for key in hold.holds:
+            if len(key.users) == 1:  # not re-entered
+                for part in key.parts():
                     part.in_block, part.scope, part.caller = in_block, scope, caller.ref
                     self._arl_key_acquired(part)
-        return group
+        return Entry(hold, caller.ref, scope, in_block)
 
     async def _arl_is_held(self, runner: Runner) -> bool:
         """Implement `locked()`."""

@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from typing import SupportsIndex
 
 from .. import _arguments
 from .._compat.frames import Scope
 from .._keys import permit_key
 from .._options import LockOptions, WaitPolicy
-from .._primitives.any_permit import AnyPermit
+from .._primitives.any_of import AnyOf
+from .._primitives.any_permit import acquire_through_broker
 from .._primitives.board import Board
 from .._primitives.hold import KeyHold
 from .._primitives.owners import Caller
 from .._primitives.permits import MAX_WITHOUT_BOARD, Cursor, Permits
-from .._primitives.protocols import Primitive
 from .._transport.clients import Client
 from .._transport.detect import pools_of
 from .._transport.queries import key_exists
 from ..exceptions import LockError, LockNotAcquiredError, lock_error
-from .hold_table import HandleT, PermitTable
+from .hold_table import Entry, HandleT, PermitTable
 from .holding import not_acquired_error
 from .runner import Runner
 from .shared_base import SharedBase
@@ -47,16 +47,21 @@ class SemaphoreBase(SharedBase[KeyHold, HandleT]):
     def _arl_names(self) -> Sequence[str]:
         return (self.name,)
 
-    async def _arl_new_hold(
+    def _arl_new_hold(
         self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
-    ) -> KeyHold | None:
-        (server_name,) = server_keys
-        permits: Primitive[KeyHold] = AnyPermit(self._arl_permits(server_name), self._arl_cursor)
+    ) -> Awaitable[KeyHold | None]:
+        permits = self._arl_permits(server_keys[0])
+        if self.limit > MAX_WITHOUT_BOARD:
+            return acquire_through_broker(permits, self._arl_cursor, wait)
         # Only a task's block is expected to end where it began, so only there can a second wait be a mistake.
-        hold = await permits.acquire(caller.owner if in_block and not self._arl_threaded else None, wait)
-        if hold is not None:
-            hold.scope = scope
-        return hold
+        owner = caller.owner if in_block and not self._arl_threaded else None
+        return AnyOf(permits, self._arl_cursor, owner, wait).acquire()
+
+    def _arl_new_entry(
+        self, hold: KeyHold, caller: Caller, scope: Scope, in_block: bool
+    ) -> Entry[KeyHold, HandleT]:
+        hold.scope = scope
+        return Entry(hold, caller.ref, scope, in_block)
 
     def _arl_permits(self, server_name: str) -> Permits:
         return Permits(self.redis, self.name, server_name, self.limit, self._arl_options)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, ClassVar, Generic
 
 from .._compat.frames import Scope
@@ -34,17 +34,6 @@ class SharedBase(Generic[HoldT, HandleT]):
     _arl_options: LockOptions
     _arl_table: HoldTable[HoldT, HandleT]
 
-    async def _arl_take(
-        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
-    ) -> Entry[HoldT, HandleT] | None:
-        """Acquire a hold and keep it."""
-        hold = await self._arl_new_hold(server_keys, caller, wait, scope, in_block)
-        if hold is None:
-            return None
-        entry: Entry[HoldT, HandleT] = Entry(hold, caller.ref, scope, in_block)
-        self._arl_table.add(entry)
-        return entry
-
     def _arl_handle(self, entry: Entry[HoldT, HandleT]) -> HandleT:
         """Return the entry's handle, and create it if there is none."""
         handle = entry.live_handle()
@@ -65,10 +54,16 @@ class SharedBase(Generic[HoldT, HandleT]):
         """Return the names to resolve, as the application gave them."""
         raise NotImplementedError
 
-    async def _arl_new_hold(
+    def _arl_new_hold(
         self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
-    ) -> HoldT | None:
+    ) -> Awaitable[HoldT | None]:
         """Run the algorithm. `server_keys` are the names with the client's key prefix."""
+        raise NotImplementedError
+
+    def _arl_new_entry(
+        self, hold: HoldT, caller: Caller, scope: Scope, in_block: bool
+    ) -> Entry[HoldT, HandleT]:
+        """Record in a hold who has acquired it, and create its entry."""
         raise NotImplementedError
 
     def _arl_new_handle(self, hold: HoldT) -> HandleT:

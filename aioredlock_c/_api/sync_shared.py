@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from .._compat.frames import Scope, scope_of
@@ -116,6 +117,16 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
         submit(self._arl_abandon_selected, progress, calling_thread(), self._arl_exit_scope())
 
     # ---- on the I/O thread ----
+
+    async def _arl_take(
+        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
+    ) -> Entry[HoldT, HandleT] | None:
+        hold = await self._arl_new_hold(server_keys, caller, wait, scope, in_block)
+        if hold is None:
+            return None
+        entry = self._arl_new_entry(hold, caller, scope, in_block)
+        self._arl_table.add(entry)
+        return entry
 
     def _arl_select(
         self, progress: _Progress[HoldT, HandleT], caller: Caller, scope: Scope | None

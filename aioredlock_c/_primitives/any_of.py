@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from dataclasses import dataclass
 
 from .._core import Operation
-from .._options import ONE_ATTEMPT, WaitLimit
+from .._options import ONE_ATTEMPT, WaitLimit, WaitPolicy
 from .._session.silence import reply_timeout
 from .._transport.errors import SERVER_FAILURES
 from .deadline import Deadline
@@ -19,71 +18,84 @@ MAX_ORDERED = 4  # so few permits are searched in order; collisions cannot cost 
 MIN_SEARCH_TIME = 0.25  # seconds, as for a lock's first attempt
 
 
-@dataclass
 class AnyOf:
-    """One call of `acquire()`. It waits in the engine for each permit, so permits are handed off without I/O."""
+    """One call of `acquire()`. It waits in the engine for each permit, so permits are handed off without I/O.
 
-    permits: Permits
-    cursor: Cursor
-    deadline: Deadline
-    _trying: KeyHold | None = None
+    `stats()` counts its waits by permit, as in version 0.2.
+    """
 
-    async def acquire(self, owner: Owner) -> KeyHold | None:
+    def __init__(self, permits: Permits, cursor: Cursor, owner: Owner, wait: WaitPolicy) -> None:
+        self.permits, self.cursor, self.deadline = permits, cursor, Deadline(wait)
+        # To hold one permit and wait for any other is no deadlock.
+        self._owner = owner if permits.limit == 1 else None
+        in_order = permits.limit <= MAX_ORDERED and cursor.index is None
+        self._index = 0 if in_order else cursor.start(permits.limit)
+        cursor.index = self._following = self._index + 1
+        self._trying = self._new_hold(self._index)
+
+    async def acquire(self) -> KeyHold | None:
         """Like `Primitive.acquire`."""
-        wait = self.deadline.wait
-        if self.permits.limit > 1:
-            owner = None  # to hold one permit and wait for any other is no deadlock
-        if wait.limit is WaitLimit.ONE_ATTEMPT:
-            return await self._search(owner)
-        hold = None
+        wait, hold = self.deadline.wait, None
         if wait.limit is WaitLimit.TIMEOUT:
-            with contextlib.suppress(
-                asyncio.TimeoutError
-            ):  # the engine's wait finds out why there is no reply
+            # The engine's wait finds out why there is no reply.
+            with contextlib.suppress(asyncio.TimeoutError):
                 async with reply_timeout(max(wait.timeout, MIN_SEARCH_TIME), self._silent_for):
-                    hold = await self._search(owner)
+                    hold = await self._search()
         else:
-            hold = await self._search(owner)
-        return hold or await self._wait_for_first(owner)
+            hold = await self._search()
+        if (
+            hold is None
+            and wait.limit is not WaitLimit.ONE_ATTEMPT
+            and (hold := await self._wait_for_first())
+        ):
+            hold.adopt_wait(wait)  # it had only the rest of the time
+        return hold
 
     def _silent_for(self) -> float:
-        session = None if self._trying is None else self._trying.session
+        session = self._trying.session
         return 0.0 if session is None else session._silent_for()
 
-    def _new_hold(self, index: int, owner: Owner) -> KeyHold:
+    def _new_hold(self, index: int) -> KeyHold:
         mutex = self.permits.mutex(index + 1)
-        return KeyHold(mutex.client, mutex.name, mutex.server_key, mutex.options, owner)
+        return KeyHold(mutex.client, mutex.name, mutex.server_key, mutex.options, self._owner)
 
-    async def _search(self, owner: Owner) -> KeyHold | None:
+    async def _search(self) -> KeyHold | None:
         """Return None if all permits are in use, or after a failure that a blocking acquire may outlast."""
-        permits, cursor, ordered = self.permits, self.cursor, self.permits.limit <= MAX_ORDERED
-        index = 0 if ordered and cursor.index is None else cursor.start(permits.limit)
-        step, cursor.index = 1 if ordered else None, index + 1
-        following = cursor.index
-        for _ in range(permits.count_to_search()):
-            hold = self._trying = self._new_hold(index, owner)
+        permits, tried = self.permits, 0
+        step = 1 if permits.limit <= MAX_ORDERED else None
+        while True:
             try:
-                await hold.acquire(ONE_ATTEMPT)
+                await self._trying.acquire(ONE_ATTEMPT)
             except Exception:
-                if hold.failure in SERVER_FAILURES and self.deadline.wait.limit is not WaitLimit.ONE_ATTEMPT:
+                if (
+                    self._trying.failure in SERVER_FAILURES
+                    and self.deadline.wait.limit is not WaitLimit.ONE_ATTEMPT
+                ):
                     return None
                 raise
-            if hold.acquired:
-                # Without a concurrent search, this permit is likely to be free next time.
-                if cursor.index == following:
-                    cursor.index = index
-                return hold
+            if self._trying.acquired:
+                return self._found()
             self.deadline.ensure_open(permits.client, permits.name)
+            tried += 1
+            if tried >= permits.count_to_search():
+                return None
             step = step or permits.random_step()
-            index = (index + step) % permits.limit
-        return None
+            self._index = (self._index + step) % permits.limit
+            self._trying = self._new_hold(self._index)
 
-    async def _wait_for_first(self, owner: Owner) -> KeyHold | None:
+    def _found(self) -> KeyHold:
+        # Without a concurrent search, this permit is likely to be free next time.
+        if self.cursor.index == self._following:
+            self.cursor.index = self._index
+        self._trying.adopt_wait(self.deadline.wait)
+        return self._trying
+
+    async def _wait_for_first(self) -> KeyHold | None:
         """Step all the waits from this task, so that a surplus grant is passed on before it counts as held."""
         self.deadline.ensure_open(self.permits.client, self.permits.name)
         woken, wait = asyncio.Event(), self.deadline.rest()
         ready: list[Operation[KeyHold | None]] = [
-            self._new_hold(index, owner).acquire(wait) for index in range(self.permits.limit)
+            self._new_hold(index).acquire(wait) for index in range(self.permits.limit)
         ]
         pending = dict.fromkeys(ready)
         try:

@@ -47,8 +47,8 @@ class HoldGroup:
         self._loss_callbacks: list[LossCallback] = []
         self._tally = Tally(client)
 
-    async def acquire(self, algorithm: Algorithm, caller: Caller, wait: WaitPolicy) -> bool:
-        """Run the algorithm, once. If it gives up or fails, the group holds nothing."""
+    async def acquire(self, algorithm: Algorithm, caller: Caller, wait: WaitPolicy) -> HoldGroup | None:
+        """Run the algorithm, once. Return the group, or None if it gives up. Then, or if it fails, nothing is held."""
         try:
             if await algorithm(self, caller, wait):
                 for hold in self.holds:  # the algorithm does not watch the keys that it has re-entered
@@ -61,7 +61,7 @@ class HoldGroup:
         finally:
             if not self.acquired:
                 self.abandon()
-        return self.acquired
+        return self if self.acquired else None
 
     def add(self, hold: InnerHold) -> None:
         """Become a user of a key."""

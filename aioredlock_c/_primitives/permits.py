@@ -16,7 +16,7 @@ from .mutex import Mutex
 MAX_WITHOUT_BOARD = 8  # permits; for so few, trying each one is cheaper
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Permits:
     """The keys of one semaphore. `server_name` is `name` with the client's key prefix."""
 
