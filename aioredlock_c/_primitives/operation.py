@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
-from typing import Protocol, TypeVar
+from collections.abc import Callable, Coroutine, Generator, Iterable
+from typing import Generic, Protocol, TypeVar
 
 from .._core import Operation
 from .._session.session import Session
@@ -22,7 +22,27 @@ class Receiver(Protocol[T_contra]):
     def set_exception(self, error: BaseException, /) -> None: ...
 
 
-def drive(operation: Operation[T], receiver: Receiver[T]) -> None:
+class Taskless(Generic[T]):
+    """Gives a coroutine the interface of an `Operation`. It must not need a current task, as `asyncio.timeout` does."""
+
+    _awaited: Operation[object] | asyncio.Future[object]
+
+    def __init__(self, coroutine: Coroutine[object, None, T]) -> None:
+        self._coroutine, self.close = coroutine, coroutine.close
+
+    def __await__(self) -> Generator[object, None, T]:
+        return self._coroutine.__await__()
+
+    def send(self, value: None, /) -> None:
+        """Run it until it waits. Raises StopIteration with the result."""
+        self._awaited = self._coroutine.send(value)  # type: ignore[assignment]  # what a task would get
+
+    def add_done_callback(self, callback: Callable[[object], object], /) -> None:
+        """Call `callback` when it is ready for the next `send`."""
+        self._awaited.add_done_callback(callback)
+
+
+def drive(operation: Operation[T] | Taskless[T], receiver: Receiver[T]) -> None:
     """Start the operation now and pass its outcome to `receiver`. `operation.close()` cancels it."""
     try:
         operation.send(None)
