@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import functools
 import sys
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from .._compat.frames import Scope, scope_of
 from .._core import SignalGuard
 from .._events import observe
 from .._options import WaitPolicy
-from .._portal.call import Call, call
+from .._portal.call import Call
 from .._portal.thread import on_io_thread, submit
+from .._primitives.operation import Taskless
 from .._primitives.owners import Caller, begin_thread_acquire, calling_thread
 from .._transport.prefixes import may_rewrite_keys
 from . import holding
@@ -22,17 +24,18 @@ from .sync_base import resolve
 HandleT = TypeVar("HandleT", bound=SignalGuard)
 
 
-class _Progress(Generic[HoldT, HandleT]):
+class Progress(Generic[HoldT, HandleT]):
     """How far one guarded call has come. It must have no `__init__`: see src/python/signal_guard.c.
 
     Attributes:
         call: The acquire on the I/O thread.
+        rolled_back: That acquire must keep nothing. Set on the I/O thread.
         selected: The hold to release was taken out of the table. Set on the I/O thread.
-        entry: That hold, or None if nothing was held.
+        entry: What was acquired or selected.
     """
 
     call: Call[Entry[HoldT, HandleT] | None] | None = None
-    selected = False
+    rolled_back = selected = False
     entry: Entry[HoldT, HandleT] | None = None
 
 
@@ -40,7 +43,7 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
     """Provides `with` and `release()`, which a signal handler cannot leave half done."""
 
     _arl_threaded = True
-    _arl_progress = _Progress
+    _arl_progress = Progress
 
     if TYPE_CHECKING:
 
@@ -49,14 +52,14 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
 
     # ---- called by SignalGuard ----
 
-    def _arl_enter(self, progress: _Progress[HoldT, HandleT]) -> HandleT:
+    def _arl_enter(self, progress: Progress[HoldT, HandleT]) -> HandleT:
         handle = self._arl_acquire(progress, self._arl_options.resolve_wait(), in_block=True)
         if handle is None:
             raise self._arl_not_acquired_error()
         return handle
 
     def _arl_acquire(
-        self, progress: _Progress[HoldT, HandleT], wait: WaitPolicy, in_block: bool = False
+        self, progress: Progress[HoldT, HandleT], wait: WaitPolicy, in_block: bool = False
     ) -> HandleT | None:
         caller = calling_thread()
         # The application's frame is the one beyond _arl_enter() or acquire().
@@ -68,8 +71,7 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
                 if not isinstance(name, str) or may_rewrite_keys(self.redis):
                     name, wait = resolve(self.redis, name, wait)
                 server_keys.append(name)
-            progress.call = Call()
-            entry = progress.call.run(self._arl_take, server_keys, caller, wait, scope, in_block)
+            entry = self._arl_take(progress, server_keys, caller, wait, scope, in_block)
         except BaseException as error:
             if observation is not None:
                 observation.wait_failed(error)
@@ -79,57 +81,91 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
             holding.report_wait(observation, None if entry is None else entry.hold)
         return handle
 
-    def _arl_release(self, progress: _Progress[HoldT, HandleT]) -> None:
-        entry = self._arl_entry_to_release(progress, None)
-        if entry is None:
+    def _arl_release(self, progress: Progress[HoldT, HandleT]) -> None:
+        self._arl_end_acquisition(progress)
+        if progress.entry is None:
             raise self._arl_not_held_error()
-        self._arl_handle(entry).release()
 
-    def _arl_exit(self, progress: _Progress[HoldT, HandleT], raised: BaseException | None) -> None:
+    def _arl_exit(self, progress: Progress[HoldT, HandleT], raised: BaseException | None) -> None:
         scope = self._arl_exit_scope()
         if on_io_thread():  # the garbage collector is closing a generator, and this thread cannot wait
             return submit(self._arl_abandon_selected, progress, calling_thread(), scope)
-        entry = self._arl_entry_to_release(progress, scope)
-        if entry is not None:
-            self._arl_handle(entry).__exit__(None, raised, None)
-        elif raised is None:
+        self._arl_end_block(progress, scope, raised)
+        if progress.entry is None and raised is None:
             raise self._arl_not_held_error()
 
     def _arl_exit_scope(self) -> Scope:
         return scope_of(self, sys._getframe(1).f_back, threaded=True)
 
-    def _arl_entry_to_release(
-        self, progress: _Progress[HoldT, HandleT], scope: Scope | None
-    ) -> Entry[HoldT, HandleT] | None:
-        async def select(caller: Caller) -> Entry[HoldT, HandleT] | None:
-            return self._arl_select(progress, caller, scope)
-
-        return call(select, calling_thread())
-
-    def _arl_recover_acquire(self, progress: _Progress[HoldT, HandleT]) -> None:
+    def _arl_recover_acquire(self, progress: Progress[HoldT, HandleT]) -> None:
         if progress.call is not None:
             progress.call.roll_back(self._arl_abandon)
+            submit(self._arl_roll_back, progress)
 
-    def _arl_recover_release(self, progress: _Progress[HoldT, HandleT]) -> None:
+    def _arl_recover_release(self, progress: Progress[HoldT, HandleT]) -> None:
         submit(self._arl_abandon_selected, progress, calling_thread(), None)
 
-    def _arl_recover_exit(self, progress: _Progress[HoldT, HandleT]) -> None:
+    def _arl_recover_exit(self, progress: Progress[HoldT, HandleT]) -> None:
         submit(self._arl_abandon_selected, progress, calling_thread(), self._arl_exit_scope())
+
+    # ---- provided by subclasses ----
+
+    def _arl_take(
+        self,
+        progress: Progress[HoldT, HandleT],
+        server_keys: Sequence[str],
+        caller: Caller,
+        wait: WaitPolicy,
+        scope: Scope,
+        in_block: bool,
+    ) -> Entry[HoldT, HandleT] | None:
+        """Acquire a hold and add it to the table."""
+
+        def start() -> Awaitable[Entry[HoldT, HandleT] | None]:
+            acquire = functools.partial(self._arl_new_hold, server_keys, caller, wait, scope, in_block)
+            coroutine = self._arl_keep(progress, acquire, caller, scope, in_block)
+            return coroutine if self._arl_needs_task() else Taskless(coroutine)
+
+        progress.call = Call()
+        return progress.call.run(start)
+
+    def _arl_needs_task(self) -> bool:
+        """Tell whether the algorithm may use a timeout of asyncio, or have to wait after a cancellation."""
+        return True
+
+    def _arl_end_acquisition(self, progress: Progress[HoldT, HandleT]) -> None:
+        """Select the hold that `release()` ends, and release it if there is one."""
+        raise NotImplementedError
+
+    def _arl_end_block(
+        self, progress: Progress[HoldT, HandleT], scope: Scope, raised: BaseException | None
+    ) -> None:
+        """Likewise for an exit."""
+        raise NotImplementedError
 
     # ---- on the I/O thread ----
 
-    async def _arl_take(
-        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
+    async def _arl_keep(
+        self,
+        progress: Progress[HoldT, HandleT],
+        acquire: Callable[[], Awaitable[HoldT | None]],
+        caller: Caller,
+        scope: Scope,
+        in_block: bool,
     ) -> Entry[HoldT, HandleT] | None:
-        hold = await self._arl_new_hold(server_keys, caller, wait, scope, in_block)
-        if hold is None:
-            return None
-        entry = self._arl_new_entry(hold, caller, scope, in_block)
-        self._arl_table.add(entry)
-        return entry
+        if (hold := await acquire()) is not None:
+            progress.entry = self._arl_new_entry(hold, caller, scope, in_block)
+            if not progress.rolled_back:
+                self._arl_table.add(progress.entry)
+        return progress.entry
+
+    def _arl_roll_back(self, progress: Progress[HoldT, HandleT]) -> None:
+        """A task reports its result an iteration late. By then the exit of an outer block could take that entry."""
+        progress.rolled_back = True
+        self._arl_abandon(progress.entry)
 
     def _arl_select(
-        self, progress: _Progress[HoldT, HandleT], caller: Caller, scope: Scope | None
+        self, progress: Progress[HoldT, HandleT], caller: Caller, scope: Scope | None
     ) -> Entry[HoldT, HandleT] | None:
         """`scope` is that of an exit, or None for `release()`."""
         if not progress.selected:
@@ -142,7 +178,7 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
         return progress.entry
 
     def _arl_abandon_selected(
-        self, progress: _Progress[HoldT, HandleT], caller: Caller, scope: Scope | None
+        self, progress: Progress[HoldT, HandleT], caller: Caller, scope: Scope | None
     ) -> None:
         if (entry := self._arl_select(progress, caller, scope)) is not None:
             entry.hold.abandon()

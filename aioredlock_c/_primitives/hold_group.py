@@ -30,13 +30,12 @@ class HoldGroup:
     Attributes:
         key: The lock's name in messages.
         holds: Its keys, until it is released.
-        release_failed: Its release has raised an error of the client.
     """
 
     on_lost: LossCallback | None = None
     observation: Observation | None = None
     release_outcome = ReleaseOutcome.RELEASED
-    acquired = open = reported = release_failed = False
+    acquired = open = reported = _release_failed = False
 
     def __init__(self, client: Client, key: str, scope: Scope) -> None:
         self.redis, self.key, self.scope = client, key, scope
@@ -130,7 +129,7 @@ class HoldGroup:
     # ---- the end ----
 
     async def release(self) -> None:
-        """See `Hold`. Keys that another level of re-entry still uses stay held."""
+        """See `Hold`. Keys that another level of re-entry still uses stay held. It can run `Taskless`."""
         was_held, holds = self.remaining() > 0, self.holds
         if running_loop() is not self._tally.loop and any(hold.remaining() > 0 for hold in holds):
             raise RuntimeError(
@@ -152,10 +151,14 @@ class HoldGroup:
             self.release_outcome = ReleaseOutcome.NOT_HELD
             raise (self.loss_error() if self._lost else lock_error(LockError, self.redis, self.key, NOT_HELD))
         if failure is not None:
-            self.release_failed = True
+            self._release_failed = True
             raise failure
         if ReleaseOutcome.UNCONFIRMED not in outcomes:
             self.release_outcome = ReleaseOutcome.RELEASED
+
+    def has_raised(self, error: Exception) -> bool:
+        """Tell whether an exception can be that of `release`."""
+        return isinstance(error, LockError) or self._release_failed
 
     def abandon(self) -> None:
         """See `Hold`."""

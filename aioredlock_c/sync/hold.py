@@ -10,7 +10,6 @@ from .._api.sync_base import THREAD_RUNNER, release_hold, run_inline
 from .._arguments import LockName
 from .._core import SignalGuard
 from .._portal.thread import on_io_thread, submit
-from ..exceptions import LockError
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -61,7 +60,7 @@ class Hold(HoldBase, SignalGuard):
         try:
             release_hold(group)
         except Exception as error:
-            if not isinstance(error, LockError) and not group.release_failed:
+            if not group.has_raised(error):
                 raise  # it may come from a signal handler
             holding.handle_exit_error(group, self._arl_options, error, raised)
 

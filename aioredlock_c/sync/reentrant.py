@@ -10,15 +10,18 @@ from .. import _arguments
 from .._api import holding
 from .._api.reentrant_base import MultiLockKind, ReadWriteKind, ReentrantBase, RLockKind, reentrant_options
 from .._api.sync_base import THREAD_RUNNER, run_inline
-from .._api.sync_shared import SharedByThreads
+from .._api.sync_shared import Progress, SharedByThreads
 from .._arguments import LockName, Seconds
+from .._compat.frames import Scope
 from .._compat.introspection import hide_var_keywords
 from .._options import DEFAULT_TTL, LockOptions
+from .._portal.call import call
 from .._portal.exit import release_at_exit
 from .._primitives.hold import KeyHold
 from .._primitives.hold_group import HoldGroup
 from .._primitives.on_lost import ThreadCallback
-from .._primitives.owners import Mode
+from .._primitives.operation import Taskless
+from .._primitives.owners import Caller, Mode, calling_thread
 from .._transport.clients import SyncClient
 from ..exceptions import LockLostError
 from .hold import Hold
@@ -78,6 +81,34 @@ class Reentrant(ReentrantBase[Hold], SharedByThreads[HoldGroup, Hold]):
             RedisError: The server is unavailable or returned an error.
         """
         return run_inline(self._arl_is_held(THREAD_RUNNER))
+
+    def _arl_needs_task(self) -> bool:
+        return self._arl_mode != "exclusive" or len(self._arl_given_names) > 1
+
+    def _arl_end_acquisition(self, progress: Progress[HoldGroup, Hold], scope: Scope | None = None) -> None:
+        """Select and release in one call of the I/O thread. Otherwise this is `release_hold`."""
+
+        async def release(caller: Caller) -> None:
+            if (entry := self._arl_select(progress, caller, scope)) is not None:
+                if entry.hold.observation is not None:
+                    entry.hold.observation.release_started()
+                await entry.hold.release()
+
+        try:
+            call(lambda caller: Taskless(release(caller)), calling_thread())
+        finally:
+            if progress.entry is not None:
+                holding.report_release(progress.entry.hold)
+
+    def _arl_end_block(
+        self, progress: Progress[HoldGroup, Hold], scope: Scope, raised: BaseException | None
+    ) -> None:
+        try:
+            self._arl_end_acquisition(progress, scope)
+        except Exception as error:
+            if progress.entry is None or not progress.entry.hold.has_raised(error):
+                raise  # it may come from a signal handler
+            holding.handle_exit_error(progress.entry.hold, self._arl_options, error, raised)
 
     def _arl_key_acquired(self, hold: KeyHold) -> None:
         release_at_exit(hold)

@@ -7,13 +7,18 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, SupportsIndex
 
 from .. import _arguments
+from .._api.hold_table import Entry
 from .._api.semaphore_base import SemaphoreBase
 from .._api.sync_base import THREAD_RUNNER, run_inline
-from .._api.sync_shared import SharedByThreads
+from .._api.sync_shared import Progress, SharedByThreads
 from .._arguments import Seconds
+from .._compat.frames import Scope
 from .._compat.introspection import hide_var_keywords
 from .._options import lock_options
+from .._portal.call import call
 from .._primitives.hold import KeyHold
+from .._primitives.operation import Taskless
+from .._primitives.owners import Caller, calling_thread
 from .._transport.clients import SyncClient
 from ..exceptions import LockLostError
 from .lock import Lock
@@ -150,6 +155,24 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
             RedisError: The server is unavailable or returned an error.
         """
         return run_inline(self._arl_all_taken(THREAD_RUNNER))
+
+    def _arl_end_acquisition(self, progress: Progress[KeyHold, Lock]) -> None:
+        if (entry := self._arl_entry_to_release(progress, None)) is not None:
+            self._arl_handle(entry).release()
+
+    def _arl_end_block(
+        self, progress: Progress[KeyHold, Lock], scope: Scope, raised: BaseException | None
+    ) -> None:
+        if (entry := self._arl_entry_to_release(progress, scope)) is not None:
+            self._arl_handle(entry).__exit__(None, raised, None)
+
+    def _arl_entry_to_release(
+        self, progress: Progress[KeyHold, Lock], scope: Scope | None
+    ) -> Entry[KeyHold, Lock] | None:
+        async def select(caller: Caller) -> Entry[KeyHold, Lock] | None:
+            return self._arl_select(progress, caller, scope)
+
+        return call(lambda caller: Taskless(select(caller)), calling_thread())
 
     def _arl_new_handle(self, hold: KeyHold) -> Lock:
         options = self._arl_options
