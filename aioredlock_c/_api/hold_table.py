@@ -34,6 +34,7 @@ class Entry(Generic[HoldT, HandleT]):
         vacated: `release()` of the semaphore has taken the permit of this block.
         handle: The public object that the caller received.
         keep_alive: The same object, if it is needed later.
+        claimants: See `claim`.
     """
 
     hold: HoldT
@@ -44,6 +45,7 @@ class Entry(Generic[HoldT, HandleT]):
     handle: weakref.ref[HandleT] | None = None
     keep_alive: HandleT | None = None
     number: int = field(default_factory=itertools.count().__next__)
+    claimants: list[int] = field(default_factory=list)
 
     @property
     def open(self) -> bool:
@@ -58,6 +60,11 @@ class Entry(Generic[HoldT, HandleT]):
         """Return the public object, unless the caller has discarded it."""
         return self.keep_alive or (None if self.handle is None else self.handle())
 
+    def claim(self, claimant: object) -> bool:
+        """Tell whether `claimant` was the first to ask. This is atomic, and can be repeated after an interruption."""
+        self.claimants.append(id(claimant))
+        return self.claimants[0] == id(claimant)
+
     def index_keys(self) -> list[Hashable]:
         """Return the values by which the table finds it."""
         return [self.caller, self.scope, (self.scope, self.caller)] if self.in_block else [self.caller]
@@ -68,26 +75,55 @@ class HoldTable(Generic[HoldT, HandleT]):
 
     Most blocks end where they began, and soon. So a block is indexed only when a call needs more than the first choice.
 
-    A synchronous object changes its table only on the I/O thread, where no signal interrupts.
+    A synchronous object changes its index only on the I/O thread, where no signal interrupts. While the table
+    `admits_callers`, a thread may also add its own recent block, and remove it. Each is one operation on a dict, and
+    `Entry.claim` decides between that removal and the indexing.
+
+    Attributes:
+        queued: The interrupted calls whose clean-up the I/O thread has yet to run.
     """
 
     def __init__(self) -> None:
         self._entries: dict[int, Entry[HoldT, HandleT]] = {}  # by number, oldest first
         self._index: dict[Hashable, dict[Entry[HoldT, HandleT], None]] = {}  # ordered sets, oldest first
-        self._recent: dict[Entry[HoldT, HandleT], bool] = {}  # blocks that are newer than all of `_entries`
+        self._recent: dict[
+            Entry[HoldT, HandleT], None
+        ] = {}  # the blocks that are not indexed yet, oldest first
+        self.queued: set[object] = set()
         self._sweep_in = 0  # additions
 
     def add(self, entry: Entry[HoldT, HandleT]) -> None:
         """Keep an entry."""
         if entry.in_block and len(self._recent) < MAX_RECENT_BLOCKS:
-            self._recent[entry] = True
+            self.add_recent(entry)
         else:
             self._index_recent()
             self._add_to_index(entry)
 
+    def admits_callers(self) -> bool:
+        """Tell whether a calling thread may use the recent blocks. A queued clean-up must find them as they were."""
+        return not self.queued and len(self._recent) < MAX_RECENT_BLOCKS
+
+    def add_recent(self, entry: Entry[HoldT, HandleT]) -> None:
+        """Keep the entry of a block. Any thread."""
+        self._recent[entry] = None
+
+    def recent_block(self, caller: CallerRef, scope: Scope) -> Entry[HoldT, HandleT] | None:
+        """Return an exit's first choice, if that is not indexed yet. Any thread."""
+        for entry in reversed(self._recent.copy()):
+            if entry.caller == caller and entry.scope == scope:
+                return entry
+        return None
+
+    def take_recent(self, entry: Entry[HoldT, HandleT], claimant: object) -> bool:
+        """Remove a recent block, unless another claimant was faster. Any thread; idempotent."""
+        if is_first := entry.claim(claimant):
+            self._recent.pop(entry, None)
+        return is_first
+
     def _index_recent(self) -> None:
         for entry in self._recent.copy():
-            if self._recent.pop(entry, False):
+            if self.take_recent(entry, self):
                 self._add_to_index(entry)
 
     def _add_to_index(self, entry: Entry[HoldT, HandleT]) -> None:
@@ -106,7 +142,8 @@ class HoldTable(Generic[HoldT, HandleT]):
 
     def discard(self, entry: Entry[HoldT, HandleT]) -> None:
         """Forget an entry."""
-        if not self._recent.pop(entry, False) and self._entries.pop(entry.number, None) is not None:
+        self._recent.pop(entry, None)
+        if self._entries.pop(entry.number, None) is not None:
             for key in entry.index_keys():
                 del self._index[key][entry]
                 if not self._index[key]:
@@ -135,15 +172,9 @@ class HoldTable(Generic[HoldT, HandleT]):
             self.discard(entry)
         return entry
 
-    def _recent_block(self, caller: CallerRef, scope: Scope) -> Entry[HoldT, HandleT] | None:
-        for entry in reversed(self._recent.copy()):
-            if entry.caller == caller and entry.scope == scope:
-                return entry
-        return None
-
     def take_for_exit(self, callers: Sequence[CallerRef], scope: Scope) -> Entry[HoldT, HandleT] | None:
         """Remove and return the entry that an exit gives back, or None if nothing is held."""
-        entry = self._recent_block(callers[0], scope) or next(self._newest_first((scope, callers[0])), None)
+        entry = self.recent_block(callers[0], scope) or next(self._newest_first((scope, callers[0])), None)
         if entry is not None and entry.open:
             self.discard(entry)
             return entry

@@ -13,6 +13,7 @@ from .._events import observe
 from .._options import WaitPolicy
 from .._portal.call import Call
 from .._portal.thread import on_io_thread, submit
+from .._primitives.any_of import AnyOf
 from .._primitives.operation import Taskless
 from .._primitives.owners import Caller, begin_thread_acquire, calling_thread
 from .._transport.prefixes import may_rewrite_keys
@@ -28,14 +29,18 @@ class Progress(Generic[HoldT, HandleT]):
     """How far one guarded call has come. It must have no `__init__`: see src/python/signal_guard.c.
 
     Attributes:
+        search: A semaphore's acquire that has begun on the calling thread.
         call: The acquire on the I/O thread.
         rolled_back: That acquire must keep nothing. Set on the I/O thread.
         selected: The hold to release was taken out of the table. Set on the I/O thread.
+        recent: The block that an exit has tried to take on the calling thread.
         entry: What was acquired or selected.
     """
 
+    search: AnyOf | None = None
     call: Call[Entry[HoldT, HandleT] | None] | None = None
     rolled_back = selected = False
+    recent: Entry[HoldT, HandleT] | None = None
     entry: Entry[HoldT, HandleT] | None = None
 
 
@@ -89,7 +94,7 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
     def _arl_exit(self, progress: Progress[HoldT, HandleT], raised: BaseException | None) -> None:
         scope = self._arl_exit_scope()
         if on_io_thread():  # the garbage collector is closing a generator, and this thread cannot wait
-            return submit(self._arl_abandon_selected, progress, calling_thread(), scope)
+            return self._arl_abandon_later(progress, scope)
         self._arl_end_block(progress, scope, raised)
         if progress.entry is None and raised is None:
             raise self._arl_not_held_error()
@@ -100,13 +105,25 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
     def _arl_recover_acquire(self, progress: Progress[HoldT, HandleT]) -> None:
         if progress.call is not None:
             progress.call.roll_back(self._arl_abandon)
-            submit(self._arl_roll_back, progress)
+        if progress.call is not None or progress.search is not None:
+            self._arl_queue(progress, functools.partial(self._arl_roll_back, progress))
 
     def _arl_recover_release(self, progress: Progress[HoldT, HandleT]) -> None:
-        submit(self._arl_abandon_selected, progress, calling_thread(), None)
+        self._arl_abandon_later(progress, None)
 
     def _arl_recover_exit(self, progress: Progress[HoldT, HandleT]) -> None:
-        submit(self._arl_abandon_selected, progress, calling_thread(), self._arl_exit_scope())
+        self._arl_abandon_later(progress, self._arl_exit_scope())
+
+    def _arl_abandon_later(self, progress: Progress[HoldT, HandleT], scope: Scope | None) -> None:
+        self._arl_queue(
+            progress, functools.partial(self._arl_abandon_selected, progress, calling_thread(), scope)
+        )
+
+    def _arl_queue(self, progress: Progress[HoldT, HandleT], clean_up: Callable[[], None]) -> None:
+        """Submit a clean-up, and keep calling threads from overtaking it."""
+        self._arl_table.queued.add(progress)
+        submit(clean_up)
+        submit(self._arl_table.queued.discard, progress)
 
     # ---- provided by subclasses ----
 
@@ -163,6 +180,8 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
         """A task reports its result an iteration late. By then the exit of an outer block could take that entry."""
         progress.rolled_back = True
         self._arl_abandon(progress.entry)
+        if progress.search is not None:
+            progress.search.roll_back()
 
     def _arl_select(
         self, progress: Progress[HoldT, HandleT], caller: Caller, scope: Scope | None
@@ -170,11 +189,12 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
         """`scope` is that of an exit, or None for `release()`."""
         if not progress.selected:
             table, progress.selected = self._arl_table, True
-            progress.entry = (
-                table.take_for_release(caller.ref)
-                if scope is None
-                else table.take_for_exit((caller.ref,), scope)
-            )
+            if scope is None:
+                progress.entry = table.take_for_release(caller.ref)
+            elif progress.recent is not None and table.take_recent(progress.recent, progress):
+                progress.entry = progress.recent
+            else:
+                progress.entry = table.take_for_exit((caller.ref,), scope)
         return progress.entry
 
     def _arl_abandon_selected(

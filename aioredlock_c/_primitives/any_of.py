@@ -8,9 +8,11 @@ import contextlib
 from .._core import Operation
 from .._options import ONE_ATTEMPT, WaitLimit, WaitPolicy
 from .._session.silence import reply_timeout
+from .._transport.detect import known_pool
 from .._transport.errors import SERVER_FAILURES
 from .deadline import Deadline
 from .hold import KeyHold
+from .operation import Begun
 from .permits import Cursor, Permits
 from .protocols import Owner
 
@@ -32,6 +34,21 @@ class AnyOf:
         self._index = 0 if in_order else cursor.start(permits.limit)
         cursor.index = self._following = self._index + 1
         self._trying = self._new_hold(self._index)
+        self._begun: Operation[KeyHold | None] | None = None  # what `try_here` has left to the loop
+        self._refused = False  # `try_here` has found its permit in use
+
+    def try_here(self) -> KeyHold | None:
+        """Begin the first attempt on the calling thread. After None, `acquire` continues on the I/O thread."""
+        hold = self._trying
+        self._begun = hold.acquire_here(ONE_ATTEMPT, known_pool(hold.redis, hold.server_key))
+        self._refused = self._begun is None and not hold.acquired
+        return self._found() if hold.acquired else None
+
+    def roll_back(self) -> None:
+        """Undo `try_here`, wherever it was interrupted. Idempotent."""
+        if self._begun is not None:
+            self._begun.close()
+        self._trying.abandon()
 
     async def acquire(self) -> KeyHold | None:
         """Like `Primitive.acquire`."""
@@ -63,9 +80,13 @@ class AnyOf:
         """Return None if all permits are in use, or after a failure that a blocking acquire may outlast."""
         permits, tried = self.permits, 0
         step = 1 if permits.limit <= MAX_ORDERED else None
+        begun, refused, self._begun = self._begun, self._refused, None
         while True:
             try:
-                await self._trying.acquire(ONE_ATTEMPT)
+                if begun is not None:
+                    await Begun(begun)
+                elif not refused:
+                    await self._trying.acquire(ONE_ATTEMPT)
             except Exception:
                 if (
                     self._trying.failure in SERVER_FAILURES
@@ -81,7 +102,7 @@ class AnyOf:
                 return None
             step = step or permits.random_step()
             self._index = (self._index + step) % permits.limit
-            self._trying = self._new_hold(self._index)
+            self._trying, begun, refused = self._new_hold(self._index), None, False
 
     def _found(self) -> KeyHold:
         # Without a concurrent search, this permit is likely to be free next time.

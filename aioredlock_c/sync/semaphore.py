@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, SupportsIndex
 
 from .. import _arguments
@@ -14,11 +14,14 @@ from .._api.sync_shared import Progress, SharedByThreads
 from .._arguments import Seconds
 from .._compat.frames import Scope
 from .._compat.introspection import hide_var_keywords
-from .._options import lock_options
-from .._portal.call import call
+from .._options import WaitPolicy, lock_options
+from .._portal.call import Call, call
+from .._portal.thread import io_thread
+from .._primitives.any_of import AnyOf
 from .._primitives.hold import KeyHold
 from .._primitives.operation import Taskless
 from .._primitives.owners import Caller, calling_thread
+from .._primitives.permits import MAX_WITHOUT_BOARD
 from .._transport.clients import SyncClient
 from ..exceptions import LockLostError
 from .lock import Lock
@@ -156,6 +159,32 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
         """
         return run_inline(self._arl_all_taken(THREAD_RUNNER))
 
+    def _arl_take(
+        self,
+        progress: Progress[KeyHold, Lock],
+        server_keys: Sequence[str],
+        caller: Caller,
+        wait: WaitPolicy,
+        scope: Scope,
+        in_block: bool,
+    ) -> Entry[KeyHold, Lock] | None:
+        """The block of a small semaphore tries its first permit on the calling thread."""
+        table = self._arl_table
+        if not (
+            in_block
+            and self.limit <= MAX_WITHOUT_BOARD
+            and table.admits_callers()
+            and io_thread().admits_caller()
+        ):
+            return super()._arl_take(progress, server_keys, caller, wait, scope, in_block)
+        search = progress.search = AnyOf(self._arl_permits(server_keys[0]), self._arl_cursor, None, wait)
+        if (hold := search.try_here()) is None:
+            progress.call = Call()
+            return progress.call.run(self._arl_keep, progress, search.acquire, caller, scope, in_block)
+        entry = progress.entry = self._arl_new_entry(hold, caller, scope, in_block)
+        table.add_recent(entry)
+        return entry
+
     def _arl_end_acquisition(self, progress: Progress[KeyHold, Lock]) -> None:
         if (entry := self._arl_entry_to_release(progress, None)) is not None:
             self._arl_handle(entry).release()
@@ -163,8 +192,22 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
     def _arl_end_block(
         self, progress: Progress[KeyHold, Lock], scope: Scope, raised: BaseException | None
     ) -> None:
-        if (entry := self._arl_entry_to_release(progress, scope)) is not None:
+        if (
+            entry := self._arl_take_recent(progress, scope) or self._arl_entry_to_release(progress, scope)
+        ) is not None:
             self._arl_handle(entry).__exit__(None, raised, None)
+
+    def _arl_take_recent(
+        self, progress: Progress[KeyHold, Lock], scope: Scope
+    ) -> Entry[KeyHold, Lock] | None:
+        """Select on the calling thread, if the exit ends this thread's own, unreleased block."""
+        table = self._arl_table
+        entry = table.recent_block(calling_thread().ref, scope) if table.admits_callers() else None
+        if entry is not None and entry.open:
+            progress.recent = entry
+            if table.take_recent(entry, progress):
+                progress.entry = entry
+        return progress.entry
 
     def _arl_entry_to_release(
         self, progress: Progress[KeyHold, Lock], scope: Scope | None
