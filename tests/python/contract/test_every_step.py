@@ -12,6 +12,7 @@ from redis.exceptions import ConnectionError
 from support.exclusion import assert_exclusive
 
 from aioredlock_c import LockError, aclose
+from aioredlock_c._portal import call as portal
 from contract.holder import TIMEOUT, finished, in_thread, start_block
 from contract.scene import for_all_at_once, for_each, until
 from contract.stepping import MainThread, SteppingLoop, SteppingProxy
@@ -165,37 +166,70 @@ def discarded(monkeypatch):
     return found
 
 
-def is_in_statement(frame):
+def is_in_statement(frame, outside=None):
     """The frame of `with` itself does not count: no lock can close the gap that it has on Python 3.14."""
-    while frame := frame.f_back:
+    while frame is not outside and (frame := frame.f_back):
         if frame.f_code is Subject.call.__code__:
             return True
     return False
 
 
+@contextlib.contextmanager
+def interrupted_when_due(trial):
+    """Handlers run when a Python function starts and when a C function returns. A profiler can raise at both."""
+
+    def profiler(frame, event, function):
+        possible = event == "call" or (event == "c_return" and function.__name__ != "__enter__")
+        if possible and is_in_statement(frame, outside) and trial.is_due():
+            raise Interrupt
+
+    outside = sys._getframe(2)
+    sys.setprofile(profiler)
+    try:
+        yield
+    finally:
+        sys.setprofile(None)
+
+
 @for_each(THREADS)
 async def test_signal_at_each_call(scene, discarded):
-    """Handlers run when a Python function starts and when a C function returns. A profiler can raise at both."""
     lock = scene.lock()
     await finished(start_block(scene.subject, lock))
 
     async def execute(trial):
-        def profiler(frame, event, function):
-            possible = event == "call" or (event == "c_return" and function.__name__ != "__enter__")
-            if possible and is_in_statement(frame) and trial.is_due():
-                raise Interrupt
-
         def statement():
-            sys.setprofile(profiler)
-            try:
+            with interrupted_when_due(trial):
                 scene.subject.call(lock, trial.body)
-            finally:
-                sys.setprofile(None)
 
         discarded.clear()
         with contextlib.suppress(Interrupt):
             await finished(in_thread(statement))
             assert discarded or not trial.disturbed, "the handler's exception was swallowed"
+
+    await at_every_step(scene, False, execute)
+
+
+@for_each([subject for subject in THREADS if subject.kind in ("small_semaphore", "rlock", "read")])
+@pytest.mark.parametrize("then", ["exit", "next block"])
+async def test_signal_in_an_inner_block(scene, then, discarded):
+    """The clean-up of an interrupted block must spare the block around it and the next one, in the same function."""
+    await scene.release_spare_permits()
+    lock, call = scene.lock(), scene.subject.call
+    await finished(start_block(scene.subject, lock))
+
+    async def execute(trial):
+        def assert_survives_clean_up(handle):
+            portal.call(asyncio.sleep, 0)
+            assert_exclusive(handle.is_locked())
+
+        def outer_body(handle):
+            with contextlib.suppress(Interrupt), interrupted_when_due(trial):
+                call(lock, trial.body)
+            if then == "next block":
+                call(lock, assert_survives_clean_up)
+                assert_survives_clean_up(handle)
+
+        await finished(in_thread(lambda: call(lock, outer_body)))
 
     await at_every_step(scene, False, execute)
 
