@@ -51,7 +51,7 @@ class AnyOf:
         self._trying.abandon()
 
     async def acquire(self) -> KeyHold | None:
-        """Like `Primitive.acquire`."""
+        """Return a hold, or None if the wait ends first. If this fails or is cancelled, nothing stays held."""
         wait, hold = self.deadline.wait, None
         if wait.limit is WaitLimit.TIMEOUT:
             # The engine's wait finds out why there is no reply.

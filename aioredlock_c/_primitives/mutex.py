@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from .._core import Operation, Options
-from .._options import WaitPolicy
+from .._core import Options
 from .._transport.clients import Client
-from .hold import KeyHold
-from .protocols import Owner
 
 
 @dataclass(slots=True)
 class Mutex:
-    """The `Primitive` of one key.
+    """One key, and the options with which to acquire it.
 
     Attributes:
         name: The key as it is passed to the client.
@@ -24,7 +21,3 @@ class Mutex:
     name: str
     server_key: str
     options: Options
-
-    def acquire(self, owner: Owner, wait: WaitPolicy) -> Operation[KeyHold | None]:
-        """See `Primitive`. The result is the C awaitable itself, which can run without a task."""
-        return KeyHold(self.client, self.name, self.server_key, self.options, owner).acquire(wait)

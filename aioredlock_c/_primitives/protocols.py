@@ -1,13 +1,12 @@
-"""The three parts of a lock: the primitive that is acquired, one hold of it, and the hold's owner."""
+"""What all locking algorithms have in common: a hold, and its owner."""
 
 from __future__ import annotations
 
 import asyncio
 import weakref
 from collections.abc import Awaitable, Callable
-from typing import NewType, Protocol, TypeAlias, TypeVar
+from typing import NewType, Protocol, TypeAlias
 
-from .._options import WaitPolicy
 from ..exceptions import LockLostError
 
 ThreadId = NewType("ThreadId", int)  # from threading.get_ident(), or the id() of a greenlet
@@ -42,13 +41,3 @@ class Hold(Protocol):
 
     def abandon(self) -> None:
         """Roll the acquisition back without waiting. Idempotent."""
-
-
-HoldT_co = TypeVar("HoldT_co", bound=Hold, covariant=True)
-
-
-class Primitive(Protocol[HoldT_co]):
-    """A locking algorithm. It never asks which task is running, so it also works on behalf of a thread."""
-
-    def acquire(self, owner: Owner, wait: WaitPolicy) -> Awaitable[HoldT_co | None]:
-        """Return a hold, or None if the wait ends first. If this fails or is cancelled, nothing stays held."""
