@@ -86,9 +86,7 @@ class HoldTable(Generic[HoldT, HandleT]):
     def __init__(self) -> None:
         self._entries: dict[int, Entry[HoldT, HandleT]] = {}  # by number, oldest first
         self._index: dict[Hashable, dict[Entry[HoldT, HandleT], None]] = {}  # ordered sets, oldest first
-        self._recent: dict[
-            Entry[HoldT, HandleT], None
-        ] = {}  # the blocks that are not indexed yet, oldest first
+        self._recent: dict[Entry[HoldT, HandleT], None] = {}  # blocks not indexed yet, oldest first
         self.queued: set[object] = set()
         self._sweep_in = 0  # additions
 
