@@ -1,13 +1,15 @@
 """Import a package's public names on first use (PEP 562).
 
-Only applications trigger these imports. The package's own modules import each other at the top, so that no lock
+Only applications and forks trigger these imports. The package's modules import each other at the top, so that no lock
 operation runs an import. A module that is loaded this way must not register fork or exit hooks, and must not bind
 anything that applications patch, such as `asyncio.sleep`: it may be loaded while the patch is active.
 """
 
 from __future__ import annotations
 
+import os
 import sys
+import threading
 from collections.abc import Callable, Mapping
 from importlib import import_module
 
@@ -35,4 +37,12 @@ def lazy_names(
     def list_attributes() -> list[str]:
         return sorted({*namespace, *modules, *submodules})
 
+    def import_all() -> None:
+        """A child would wait forever for an import that another thread of its parent had begun."""
+        if threading.active_count() > 1:
+            for name in modules.keys() - namespace.keys():
+                get_attribute(name)
+
+    if sys.platform != "win32":
+        os.register_at_fork(before=import_all)
     return get_attribute, list_attributes

@@ -135,6 +135,35 @@ def test_threads_can_make_the_first_use_together(package: str) -> None:
     run(source, package)
 
 
+def test_a_fork_during_another_threads_first_use(package: str) -> None:
+    source = """
+        import os, signal, threading, warnings
+        warnings.simplefilter("ignore", DeprecationWarning)  # about forking with threads
+        importing, forking = threading.Event(), threading.Event()
+
+        class Finder:
+            def find_spec(self, name, path, target=None):
+                if name.endswith("reentrant_base"):
+                    importing.set()
+
+        def pause(frame, event, argument):
+            if importing.is_set() and frame.f_code.co_name == "<module>":
+                forking.wait()
+
+        sys.meta_path.insert(0, Finder())
+        threading.setprofile(pause)
+        threading.Thread(target=lambda: package.RLock).start()
+        importing.wait()
+        os.register_at_fork(before=forking.set)
+        sys.setswitchinterval(1)
+        if os.fork() == 0:
+            signal.alarm(5)
+            os._exit(package.RLock is None)
+        print(os.wait()[1])
+    """
+    assert run(source, package) == "0\n"
+
+
 @pytest.mark.parametrize(
     "call",
     ["use()", "atexit.register(use)", "use() if os.fork() == 0 else os.wait()"],
