@@ -179,11 +179,12 @@ def node_of(client: ClusterClient, name: str, redirect: str | None) -> Node:
 
 
 def known_node(client: ClusterClient, name: str) -> Node | None:
-    """Like `node_of`, for any thread: it changes nothing, and returns None if no lock has used that node yet."""
+    """Like `node_of`, for any thread: it returns None if no lock has used that node yet."""
     slot = cluster_client.slot_of(client, name)
     address = _moved_slots.get(client, {}).get(slot) or cluster_client.known_primary(client, slot)
     for node in _nodes.get(client, ()):
         if node.address == address:
+            node.name = name
             return node
     return None
 
