@@ -10,7 +10,7 @@ from .._compat import gevent
 from .._log import log
 from .._primitives.hold import KeyHold
 from .call import cancel_pending
-from .thread import on_exit
+from .thread import DRAIN_POLL_INTERVAL, on_exit
 
 WAITER_GRACE = 5.0  # seconds until a cancelled waiter gets its error; normally the process has ended by then
 
@@ -35,6 +35,8 @@ async def _release_unused() -> None:
     if all(
         thread.daemon for thread in others
     ):  # multiprocessing runs the exit handlers before it joins threads
+        if others:
+            await sleep(DRAIN_POLL_INTERVAL)  # their next calls reach this thread
         # A lock that a daemon thread got now would stay locked, with its work cut off.
         cancel_pending(RuntimeError("Cannot complete a lock operation: the program is exiting"), WAITER_GRACE)
         await sleep(0)  # cancelled tasks leave their queues

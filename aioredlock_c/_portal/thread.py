@@ -84,6 +84,7 @@ class IOThread:
         if cooperative is None:
             self.loop.call_soon(self._open_gate)
         self.state = _State.SERVING
+        self.exiting = False  # the program's exit can stop only the calls that this thread runs
         self._get_ident = gevent.native_ident if cooperative is None else threading.get_ident
         self._ident: int | None = None  # of the thread or greenlet, while it runs the loop
         self._thread: _Thread | None = None
@@ -95,7 +96,12 @@ class IOThread:
 
     def admits_caller(self) -> bool:
         """Return whether the caller may begin an operation itself, which blocks its system thread for a moment."""
-        return self._host is None and self._ident != self._get_ident() and gevent.may_block()
+        return (
+            self._host is None
+            and not self.exiting
+            and self._ident != self._get_ident()
+            and gevent.may_block()
+        )
 
     def latch(self) -> gevent.Latch:
         """Create a latch for the caller to wait on, which this thread releases."""
@@ -262,6 +268,7 @@ class _IOService:
         """Drain, and keep serving: daemon threads hold their locks until the interpreter stops them."""
         if thread := _threads.get(_fork_generation()):
             leak(thread, _sessions())
+            thread.exiting = True
             done = thread.exit_latch()
             with contextlib.suppress(RuntimeError):  # CPython 3.12 starts no threads at exit
                 submit(lambda: leak(start_task(thread.loop, _drain(done))))

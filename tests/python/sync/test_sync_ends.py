@@ -315,6 +315,24 @@ def test_the_end_of_a_program(any_server: Server, key: str, how: str) -> None:
     assert time.monotonic() - begin < 10
 
 
+def test_the_exit_can_reach_every_later_call(any_server: Server, key: str) -> None:
+    """It cancels the calls of daemon threads, but only those that the I/O thread runs."""
+    source = """
+from aioredlock_c._portal.thread import io_thread, on_exit
+def ask():
+    print(io_thread().admits_caller())
+async def ask_on_another_thread():
+    go.set()
+    asked.wait()
+go, asked = threading.Event(), threading.Event()
+threading.Thread(target=lambda: (go.wait(), ask(), asked.set()), daemon=True).start()
+on_exit(ask_on_another_thread)
+with Lock(client, key):
+    pass
+"""
+    assert run_clean(HEAD + source, any_server.port, key) == "False\n"
+
+
 @pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="Python 3.12 starts no thread at its end")
 def test_used_after_our_atexit_function(any_server: Server, key: str) -> None:
     early = "import atexit\natexit.register(lambda: last())\n"
