@@ -177,13 +177,15 @@ static char *take_piece(const struct plan *plan, size_t at, size_t length)
     return piece;
 }
 
-/* All that is there. 0 or the error. */
-static int read_all(struct resp_reader *reader, const struct plan *plan, struct answers *answers)
+/* All that is there. 0 or the error. A calling thread parses plain bytes, and cannot handle what needs Python. */
+static int read_all(struct resp_reader *reader, const struct plan *plan, struct answers *answers, bool plain)
 {
     struct resp_answer answer;
     int rc;
-    while ((rc = resp_read(reader, awaited(plan, answers->count), &answer)) > 0)
+    while ((rc = resp_read(reader, awaited(plan, answers->count), &answer)) > 0) {
+        FUZZ_CHECK(!plain || (rc == RESP_REPLY && answer.error == NULL && answer.list_length == 0));
         note(answers, awaited(plan, answers->count), rc, &answer);
+    }
     return rc;
 }
 
@@ -205,9 +207,10 @@ static void read_stream(const struct plan *plan, struct answers *answers)
         length = piece_at(plan, number, at);
         char *piece = take_piece(plan, at, length);
         size_t before = answers->count;
+        bool plain = resp_is_plain(reader, piece, length);
         FUZZ_CHECK(resp_feed(reader, piece, length) == 0); /* within RESP_FEED_MAX, all parsed before */
         free(piece);
-        rc = read_all(reader, plan, answers);
+        rc = read_all(reader, plan, answers, plain);
         since_reply = answers->count > before ? 0 : since_reply + length;
         FUZZ_CHECK(rc != 0 || since_reply <= ITEM_MAX);
         FUZZ_CHECK(heap_now() <= heap + HEAP_MAX);
