@@ -174,14 +174,18 @@ class Limited(selectors.SelectSelector):
     limit = 512
 
     def select(self, timeout=None):
-        if len(self.get_map()) > self.limit:
+        Limited.count = len(self.get_map())
+        if self.count > self.limit:
             raise ValueError("too many file descriptors in select()")
         return super().select(timeout)
 
 selectors.DefaultSelector = Limited
 """
     source = """
+from aioredlock_c._session.session import Session
 from aioredlock_c.sync import RLock, Semaphore
+
+Session._share_socket = lambda *_: False  # as on Windows; otherwise a caller needs no selector
 
 def fail(function):
     try:
@@ -197,10 +201,10 @@ for waiter in waiters:
     waiter.start()
 until(lambda: stats(client)["waiting_now"] == 2)
 
-Limited.limit = 2  # the loop's own socket and one lock connection
+Limited.limit = Limited.count  # no room for a second lock connection
 other = redis.Redis(host="127.0.0.1", port=port)
 fail(Lock(other, key + "-other").acquire)
-Limited.limit = 1  # the second connection closes again, which would end the failure
+Limited.limit -= 1  # the second connection closes again, which would end the failure
 fail(Semaphore(client, key + "-permits", 2).acquire)
 fail(released.release)
 for waiter in waiters:
