@@ -236,6 +236,38 @@ def test_a_fork_without_pythons_hooks(any_server: Server, key: str) -> None:
     run_clean(FORK_OF_C, any_server.port, key, timeout=20)
 
 
+# One thread gives up the parent's connection, and another makes the child's meanwhile.
+FIRST_LOCKS_OF_A_CHILD = """
+import ctypes, os, signal, sys, threading, time, redis
+from aioredlock_c._session.session import Session
+from aioredlock_c.sync import Lock
+client, key = redis.Redis(port=int(sys.argv[1])), sys.argv[2]
+first, inherited = Lock(client, key, thread_local=False), Session._inherited
+
+def let_another_thread_lock(session):
+    Session._inherited = inherited
+    inherited(session)
+    other = threading.Thread(target=first.acquire)
+    other.start()
+    other.join()
+
+with Lock(client, key):
+    pass
+time.sleep(0.1)  # a thread that waits for the GIL would keep it in the child
+if ctypes.PyDLL(None).fork() == 0:
+    signal.alarm(10)
+    Session._inherited = let_another_thread_lock
+    with Lock(client, key + "-2"):
+        first.release()
+    os._exit(0)
+assert os.wait()[1] == 0
+"""
+
+
+def test_threads_use_their_first_locks_together_after_a_fork_of_c(any_server: Server, key: str) -> None:
+    run_clean(FIRST_LOCKS_OF_A_CHILD, any_server.port, key, timeout=20)
+
+
 CHILD_STAYS = """
 import os, sys, time, redis
 from aioredlock_c.sync import Lock
