@@ -6,9 +6,9 @@ from benchmarks.bench import Bench, Check, Row
 from benchmarks.stats import Spread, ratios
 
 TITLE = "the synchronous lock, uncontended"
-TARGET = "`with Lock(...)` <= 1.15 x redis-py's time; locked() <= 1.3 x"
+TARGET = "`with Lock(...)` <= 1 x redis-py's time; locked() <= 1.3 x"
 
-MAX_RATIOS = {"with": 1.15, "with, timeout=60": 1.15, "locked()": 1.3}
+MAX_RATIOS = {"with": 1.0, "with, timeout=60": 1.0, "locked()": 1.3}
 
 
 def run(bench: Bench) -> Row:
