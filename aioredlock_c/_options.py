@@ -13,7 +13,7 @@ from . import _arguments, _core
 from ._arguments import Seconds
 
 DEFAULT_TTL = 10.0  # seconds: the lease of a lock without a `timeout`
-DEFAULT_STALL_LIMIT = 60.0  # seconds
+DEFAULT_STALL_LIMIT = 60.0  # seconds for which the watchdog thread renews the leases of a blocked loop
 
 
 class WaitLimit(enum.IntEnum):

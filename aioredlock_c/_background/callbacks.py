@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 MAX_PENDING = 100_000  # callbacks; one outage can produce a record for every held lock
 IDLE_TIMEOUT = 0.01  # seconds that the thread waits for more work, so that a burst needs only one thread
-FLUSH_TIMEOUT = 3.0  # seconds that a flush at exit waits for pending callbacks
+FLUSH_TIMEOUT = 3.0  # seconds for pending callbacks at exit: before logging ends, and after all handlers
 
 _logger = logging.getLogger("aioredlock_c")
 

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     Args = TypeVarTuple("Args")
 
 EXIT_TIMEOUT = 1.0  # seconds for the exit callbacks and pending releases together
-DRAIN_POLL_INTERVAL = 0.002  # seconds
-SELECT_RETRY_DELAY = 0.05  # seconds
+DRAIN_POLL_INTERVAL = 0.002  # seconds between checks for pending releases at exit
+SELECT_RETRY_DELAY = 0.05  # seconds before the I/O thread retries a select() that has failed
 
 _NAME = "aioredlock_c sync"
 _Thread: TypeAlias = gevent.NativeThread | threading.Thread

@@ -17,7 +17,7 @@ from .permits import Cursor, Permits
 from .protocols import Owner
 
 MAX_ORDERED = 4  # so few permits are searched in order; collisions cannot cost many round trips
-MIN_SEARCH_TIME = 0.25  # seconds, as for a lock's first attempt
+MIN_SEARCH_TIME = 0.25  # seconds that a search gets even if the wait timeout is shorter, like a first attempt
 
 
 class AnyOf:

@@ -14,9 +14,9 @@ from .._transport.clients import Client
 from .._transport.queries import key_value, send
 from .protocols import has_ended
 
-CONFIRM_DELAY = 0.02  # seconds; an acquire that succeeds sooner costs no extra command
-CONFIRM_RETRY_DELAY = 1.0  # seconds after an error
-GENERATOR_DELAY = 1.0  # seconds; a generator that is closed or resumed sooner causes no warning
+CONFIRM_DELAY = 0.02  # seconds until a suspected self-deadlock is confirmed; a faster acquire needs no query
+CONFIRM_RETRY_DELAY = 1.0  # seconds before a confirmation that has failed is repeated
+GENERATOR_DELAY = 1.0  # seconds of waiting for the caller's own suspended generator before a warning
 
 _NOT_REENTRANT = (
     "The lock is not reentrant: release it first, or use RLock with the same client in both places"

@@ -23,7 +23,7 @@ from .._transport.redact import hidden
 from .._transport.redis_py import library_of, settings_of, text_of
 from .._transport.resp import ErrorReply, Link, pipeline
 
-PROOF_KEY_TTL = 10.0  # seconds; the key is normally deleted at once
+PROOF_KEY_TTL = 10.0  # seconds for the key that verifies a customized pool; it is normally deleted at once
 
 _CANNOT_VERIFY = "cannot verify that the client's customized connections reach the same data as locks"
 _REMEDY = (

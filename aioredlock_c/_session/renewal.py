@@ -20,9 +20,9 @@ from .._transport.resp import ErrorReply, Link, pipeline
 from .connector import Connector
 from .term_key import term_command
 
-REPLY_TIMEOUT = 1.0  # seconds; also the delay before a concurrent connection attempt
+REPLY_TIMEOUT = 1.0  # seconds for a reply; also the delay before a concurrent connection attempt
 MIN_WAIT_TIMEOUT = 0.5  # seconds for replicas to acknowledge renewals
-MAX_RETRY_DELAY = 0.05  # seconds after a failure
+MAX_RETRY_DELAY = 0.05  # seconds of backoff, at most, after a connection failure
 BLOCKED_THRESHOLD = 0.1  # seconds; a loop that takes longer to run a callback is reported as blocked
 
 _LOOP_BLOCKED = (
@@ -85,6 +85,7 @@ async def renew_while_blocked(session: Session) -> None:
                         await loop_runs.wait()
                 continue
             try:
+                # Connect first: a renewal counts as sent once its lease has been taken.
                 link = link or await connector.connect(backoff)
                 await _renew_overdue(session, link)
                 reusable = (

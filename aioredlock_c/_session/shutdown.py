@@ -16,11 +16,11 @@ T = TypeVar("T")
 DRAIN_TIMEOUT = 1.0  # seconds that a closing session waits for releases
 HOLDER_GRACE = 0.5  # seconds of that time in which holders may release by themselves at loop shutdown
 CLOSE_TIMEOUT = 0.5  # seconds for the transports to close
-POLL_INTERVAL = 0.002  # seconds
+POLL_INTERVAL = 0.002  # seconds between checks during those waits
 
 
 class _ClosingProtocol(asyncio.Protocol):
-    """Replace the session as the protocol of a transport that is closing."""
+    """Replace the session as the protocol of a transport that is closing, and report when it has closed."""
 
     def __init__(self, link: Link, on_closed: Callable[[_ClosingProtocol], None]) -> None:
         self._link = link  # its stream writer must not be collected before the transport has closed

@@ -2,6 +2,8 @@
 
 There is one daemon thread per process, called "standby" in logs and counters. It sleeps until a lease could be overdue.
 It needs the GIL, so a lease is still lost if one call into C code keeps the GIL for the whole TTL.
+
+Sentinel is watched from here because a task on the application's loop would make `gather(*all_tasks())` hang.
 """
 
 from __future__ import annotations

@@ -60,6 +60,7 @@ class AddressChooser:
 
     async def connect(self, connection: Connection, open_socket: Callable[[], Awaitable[None]]) -> None:
         """Point the connection at each address and call `open_socket`, until one address accepts."""
+        # Not in asyncio's thread pool: it may be busy, and a slow lookup there would keep the process from exiting.
         found = await getaddrinfo(connection.host, connection.port, type=socket.SOCK_STREAM)
         errors: list[Exception] = []
         try:

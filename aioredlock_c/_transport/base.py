@@ -16,7 +16,7 @@ class Route:
     """Opens connections to one server. Except for a relay, it keeps neither the client nor its pool alive."""
 
     errors: Errors = redis.exceptions  # of the client's library
-    reply_timeout = 5.0  # seconds
+    reply_timeout = 5.0  # seconds; this default applies if the client's socket_timeout is None
     connect_timeout = 5.0  # seconds for one connection attempt
     retry_budget = 0.0  # the client's retry budget during an outage, in seconds
     retries = 0  # how often the client repeats a command that failed or timed out

@@ -19,7 +19,7 @@ from .redis_py import Connection, Pool
 from .resp import ErrorReply, Link, Reply, packed, pipeline
 
 MAX_TIMEOUT = 1e6  # seconds; caps the client's timeouts, including infinity
-MIN_FAILOVER_BUDGET = 4.5  # seconds of retries where a replica can take over
+MIN_FAILOVER_BUDGET = 4.5  # seconds of retries, at least, with Sentinel or a cluster: a replica can take over
 
 
 class DirectRoute(Route):

@@ -26,8 +26,8 @@ from .overrides import record_rewrite
 from .queries import QUERY_TIMEOUT, send, send_sync, written_key
 from .redis_py import pool_or_client
 
-FIRST_RETRY_DELAY = 0.05  # seconds; it doubles with each failure
-MAX_RETRY_DELAY = 0.4  # seconds
+FIRST_RETRY_DELAY = 0.05  # seconds after a failure to resolve a key; it doubles with each failure
+MAX_RETRY_DELAY = 0.4  # seconds; the limit of that backoff
 MIN_ATTEMPT_TIME = 1.0  # seconds that an attempt gets even if the wait timeout ends sooner
 
 # Pools whose server has replied, by id(). For them, a failed DNS lookup or login is an outage, not a wrong setting.

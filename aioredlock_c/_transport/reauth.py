@@ -2,7 +2,8 @@
 
 This is the only place that modifies an object of the client. A provider may support a single listener, which is the
 client, and redis-py dispatches no event for a new token: it only calls `re_auth_callback` on each pool. So that method
-is wrapped, once per pool. Its argument, result and exceptions pass through unchanged.
+is wrapped, once per pool. Its argument, result and exceptions pass through unchanged. Polling the provider instead may
+send requests to the identity service.
 """
 
 from __future__ import annotations

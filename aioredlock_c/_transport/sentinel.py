@@ -33,9 +33,10 @@ from .resp import Address, Journal, Link, Reply, packed, pipeline, split
 # second. The leader uses the second only when all replicas have followed, a second or more later.
 CHANNELS = (b"+promoted-slave", b"+switch-master")
 PROPAGATION_TIME = 3.0  # seconds until all sentinels know of a failover; they gossip every two
-SENTINEL_REPLY_TIMEOUT = 1.0  # seconds
+SENTINEL_REPLY_TIMEOUT = 1.0  # seconds that a sentinel may take to reply
 PING_INTERVAL = 1.0  # seconds; a sentinel that has not replied by the next PING is abandoned
-NEXT_SENTINEL_DELAY = 0.1  # seconds at most; PING_INTERVAL once all sentinels have failed
+NEXT_SENTINEL_DELAY = 0.1  # seconds at most before the next sentinel; PING_INTERVAL once all have failed
+# Releases up to this age are repeated on a new primary.
 RELEASE_REPLAY_WINDOW = 2.0  # seconds from a promotion to its announcement; sentinels poll every second
 
 

@@ -9,7 +9,7 @@ static bool is_judged(const struct sim *sim, const struct process *process)
     return process->core == &core_today && sim->plan.manner[process->index] != MANNER_RELAYS;
 }
 
-/* How long (ns) the renewal of a holder may stay unanswered: see docs/constants.rst. */
+/* How long (ns) the renewal of a holder may stay unanswered: see src/core/lease.c. */
 static arl_ns renewal_timeout(const struct sim *sim, const struct task *task)
 {
     arl_ns period = plan_protects(&sim->plan) ? arl_ns_min(task->want.ttl, sim->plan.grace) : task->want.ttl;
