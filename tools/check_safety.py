@@ -1,4 +1,4 @@
-"""Check that every fault in docs/faults.rst names a test, and that every named test exists.
+"""Check that every fault in tests/FAULTS.md names a test, and that every named test exists.
 
 A test is named as path::name, with the path relative to tests/. It is a pytest function or a cmocka test.
 
@@ -16,14 +16,14 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-PAGE = "docs/faults.rst"
+PAGE = "tests/FAULTS.md"
 
 
 def entries(text: str) -> dict[str, list[str]]:
     """Return the tests that each fault's entry names."""
-    _, *parts = re.split(r"^``([^`]+)``$", text, flags=re.MULTILINE)
+    _, *parts = re.split(r"^### `([^`]+)`$", text, flags=re.MULTILINE)
     return {
-        name: re.findall(r"``([^`\s]+::[^`\s]*)``", entry)
+        name: re.findall(r"`([^`\s]+::[^`\s]*)`", entry)
         for name, entry in zip(*[iter(parts)] * 2, strict=True)
     }
 

@@ -1,4 +1,4 @@
-"""tools/check_safety.py verifies that docs/faults.rst names existing tests for every fault."""
+"""tools/check_safety.py verifies that tests/FAULTS.md names existing tests for every fault."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def test_every_fault_has_a_test_that_exists() -> None:
     [
         ("::test_cancelled_twice", "::test_cancelled_thrice", "no such test"),
         ("test_cancellation.py::test_cancelled_twice", "test_none.py::test_cancelled_twice", "no such file"),
-        ("``core/test_contract.c::reasons``", "``core/test_contract.c::uncontained``", "no such test"),
-        ("``core/test_contract.c::reasons``", "``core/world.c::world_open``", "no such file"),
+        ("`core/test_contract.c::reasons`", "`core/test_contract.c::uncontained`", "no such test"),
+        ("`core/test_contract.c::reasons`", "`core/world.c::world_open`", "no such file"),
         ("test_loss.py::test_stopped", "test_loss.py: test_stopped", "process-stopped: no test is named"),
     ],
 )
