@@ -166,15 +166,16 @@ def test_a_static_variable_would_be_found() -> None:
         assert variables(definition), definition
 
 
-def test_the_docs_list_each_c_file_and_each_part_of_the_package() -> None:
-    architecture, core = ((ROOT / "docs" / name).read_text() for name in ("architecture.rst", "core.rst"))
-    missing = [
-        str(path)
-        for path in [*FILES, *PACKAGE.glob("*.py"), *(path.parent for path in PACKAGE.glob("*/__init__.py"))]
-        if path.name != "__init__.py"
-        and not re.search(rf"``{path.stem}(\.[ch]|/)?``", core if path.match("core/*") else architecture)
-    ]
-    assert missing == []
+def test_each_c_file_says_what_it_is_for() -> None:
+    """A file begins with a comment. For a .c file, the comment in its header is enough."""
+    described = {path for path in FILES if path.read_text().startswith("/*")}
+    assert [path for path in FILES if not described & {path, path.with_suffix(".h")}] == []
+
+
+def test_each_module_says_what_it_is_for() -> None:
+    assert [
+        path for path in PACKAGE.rglob("*.py") if not ast.get_docstring(ast.parse(path.read_text()))
+    ] == []
 
 
 # The package from above to below. Folders have an order of their own, which tools/check_cycles.py looks after.
