@@ -4,7 +4,7 @@
 
     from aioredlock_c.sync import Lock
 
-    with Lock(client, "nightly"):
+    with Lock(client, "lock:nightly"):
         ...  # the critical section
 
 All classes are thread-safe, and exclude the asyncio locks of the same name. One daemon thread per process, the I/O

@@ -36,7 +36,7 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
     It limits concurrency across processes; it is not a rate limiter. Create it once, share it between threads, and use
     it as a context manager::
 
-        api = Semaphore(client, "api", 5)
+        api = Semaphore(client, "lock:api", 5)
 
         with api as permit:
             ...
@@ -44,6 +44,9 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
     `with` returns a permit, or raises `LockNotAcquiredError` if the wait ends first. A permit is a held `Lock` that any
     thread may release. If its lease was lost, the end of the block raises `LockLostError`. The semaphore is
     thread-safe. Durations are seconds (`int` or `float`) or `timedelta` objects.
+
+    A manual call of `__exit__` releases the permit that the caller entered last by hand, or else one that another
+    caller entered by hand.
 
     Args:
         redis: The client: `Redis` or `RedisCluster` of redis-py, `Valkey` or `ValkeyCluster` of valkey-py, or the
