@@ -26,6 +26,11 @@ WITHOUT_ERRORS = {
     *("is_locked", "remaining", "uuid", "server", "up", "down", "Holders", "everywhere"),
     *("server_program", "end_with_parent"),
 }
+# These stay importable, but applications do not need them.
+NOT_IN_THE_REFERENCE = {
+    *(f"aioredlock_c.demo.{name}" for name in demo.__all__),
+    *("aioredlock_c.holders.PAGE", "aioredlock_c.holders.PERMITS"),
+}
 
 
 def members_of(cls: type) -> Iterator[tuple[str, object]]:
@@ -161,11 +166,8 @@ def test_a_removed_section_is_found(monkeypatch: pytest.MonkeyPatch, section: st
 
 
 def test_every_public_name_is_in_the_reference() -> None:
-    defined = names_in_reference()
-    prose = (DOCS / "api-asyncio.rst").read_text(encoding="utf-8")
-    defined |= {f"aioredlock_c.demo.{name}" for name in demo.__all__ if f"``{name}``" in prose}
     expected = {reference_name(path) for path in PUBLIC if last_part(path) not in CONTEXT_MANAGER}
-    assert expected - defined == set()
+    assert expected - names_in_reference() == NOT_IN_THE_REFERENCE
 
 
 @pytest.mark.parametrize("module", [aioredlock_c, sync], ids=["asyncio", "sync"])
