@@ -1,13 +1,15 @@
 #include "backoff.h"
 
+/* Polling: the backoff between attempts is random, from POLL_LOW to POLL_HIGH, plus an increase. */
 #define POLL_LOW (20 * ARL_MS)
 #define POLL_HIGH (100 * ARL_MS)
-#define POLL_GROWS_BY (60 * ARL_MS)
-#define POLL_GROWS_TO (400 * ARL_MS)
-#define OWED_FIRST (50 * ARL_MS)
-#define OWED_SOON (400 * ARL_MS)    /* at most, while .. */
-#define OWED_PATIENT 100            /* .. fewer were refused, or .. */
-#define OWED_LAST (30 * ARL_SECOND) /* .. so long */
+#define POLL_GROWS_BY (60 * ARL_MS)  /* the increase for each failed attempt after the second */
+#define POLL_GROWS_TO (400 * ARL_MS) /* the maximum total increase */
+/* Releases: the backoff after an error reply. Jitter shortens each by up to half. */
+#define OWED_FIRST (50 * ARL_MS)    /* the first backoff, which doubles with each error */
+#define OWED_SOON (400 * ARL_MS)    /* the maximum backoff before OWED_PATIENT errors */
+#define OWED_PATIENT 100            /* errors (not transient ones) after which OWED_LAST applies */
+#define OWED_LAST (30 * ARL_SECOND) /* the backoff from then on */
 
 /* splitmix64: one add and three mixes, every seed is good. */
 static uint64_t next_word(struct arl_random *random)

@@ -1,11 +1,12 @@
 #include "budget.h"
 
-#define RETRY_BURST 8
-#define RETRY_INTERVAL (200 * ARL_MS)
-/* Without error replies the pace doubles so often, so that the backlog of a long outage does not last for hours. */
+#define RETRY_BURST 8                 /* retries that may be sent at once */
+#define RETRY_INTERVAL (200 * ARL_MS) /* interval between further retries */
+/* The retry rate doubles after each such period without error replies, so that the backlog of a long outage
+ * does not last for hours. */
 #define PACE_DOUBLES_AFTER (5 * ARL_SECOND)
 #define MAX_DOUBLINGS 8
-#define SUCCESSES_PER_RETRY 5
+#define SUCCESSES_PER_RETRY 5 /* successful commands other than releases that earn one retry */
 
 void arl_budget_init(struct arl_budget *budget, arl_ns now)
 {

@@ -1,12 +1,20 @@
 #include "slice.h"
 
+/* The time slice in which a process hands a lock from task to task. */
 #define FIRST (50 * ARL_MS)
+/* The limit to which the slice grows without a server-side queue, while no other process takes the lock. */
 #define LAST (800 * ARL_MS)
+/* Gaps in which the key stays free for polling clients: their minimum and maximum length. */
 #define OPENING_SHORTEST (4 * ARL_MS)
 #define OPENING_LONGEST (100 * ARL_MS)
-#define OPENING_SHARE 25             /* one part in so many */
-#define OPENING_OVERRUN (3 * ARL_MS) /* ARL_EARLY, and the resolution of the loop's timers */
-#define ASSUMED_HOLDS 4              /* of a slice, before the first one */
+#define OPENING_SHARE 25 /* the gaps take one part in this many of the time */
+/* Expected overrun of a gap: ARL_EARLY, and the resolution of the loop's timers. It counts toward the share
+ * unless local tasks are waiting. */
+#define OPENING_OVERRUN (3 * ARL_MS)
+/* Tasks that a slice is assumed to serve, until one has been measured. */
+#define ASSUMED_HOLDS 4
+/* Maximum divisor of the polling backoff. The divisor is the number of slices that the local waiters need; it
+ * also slows the increase of the backoff. */
 #define MAX_POLLERS 5
 
 void arl_slice_init(struct arl_slice *slice)

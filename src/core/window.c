@@ -3,14 +3,19 @@
 #include "verb.h"
 
 #define BYTES_PER_WEIGHT 100
-#define MIN_WINDOW 128 /* about the initial congestion window of TCP */
+/* Initial window of unanswered commands, as a weight: about the initial congestion window of TCP, 13 kB. */
+#define MIN_WINDOW 128
 #define MAX_GROWTH 1000000
-/* The round trip of a large command is mostly its own transfer, so it is timely even if the link is full. */
+/* Maximum growth of the window by one reply. The round trip of a large command is mostly its own transfer, so
+ * its reply is timely even if the link is full. */
 #define MAX_GROWTH_PER_REPLY (MIN_WINDOW / 2)
-/* As generous as the leases allow, because a busy event loop delays replies just as a slow link does. */
-#define QUEUEING_SHARE 20 /* one part in so many of the shortest lease */
-#define MAX_QUEUEING_DELAY (500 * ARL_MS)
-/* After so long without a timely reply, or without a burst, the route may have changed. */
+/* The queueing delay up to which the window grows. It is as generous as the leases allow, because a busy
+ * event loop delays replies just as a slow link does. A burst can delay a renewal by a fifth of the shortest
+ * lease, plus the time to transmit the initial window. */
+#define QUEUEING_SHARE 20                 /* one part in this many of the shortest TTL */
+#define MAX_QUEUEING_DELAY (500 * ARL_MS) /* upper limit of that delay */
+/* The round trip is measured again after this long without a timely reply, and the window is reset after this
+ * long without a burst, because the route may have changed. */
 #define REMEASURE_AFTER (2 * ARL_SECOND)
 
 uint8_t arl_window_weight(enum arl_verb verb, size_t key_length)
