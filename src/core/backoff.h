@@ -1,4 +1,4 @@
-/* backoff.h - drawn pauses, from one injected seed. */
+/* backoff.h - jittered retry delays, generated from one injected seed. */
 #ifndef ARL_BACKOFF_H
 #define ARL_BACKOFF_H
 
@@ -8,20 +8,20 @@ struct arl_random {
     uint64_t state; /* any value */
 };
 
-/* A duration (ns) in [low, high], evenly spread; low where high <= low. */
+/* Returns a uniformly distributed duration (ns) in [low, high]; `low` if high <= low. */
 arl_ns arl_random_between(struct arl_random *random, arl_ns low, arl_ns high);
 
-/* How long (ns) a waiter with the documented schedule waits in all: after failed try i (from 0) it pauses
- * for mean * max(0, i - 2) + uniform(low, high), where mean = (low + high) / 2; a try takes 1 ms at least.
- * Of the uniform parts one is drawn, and of the others the mean counts. */
+/* Returns the total wait (ns) of a waiter with a retry count. The delay after failed attempt i (from 0) is
+ * mean * max(0, i - 2) + uniform(low, high), where mean = (low + high) / 2; an attempt takes at least 1 ms.
+ * Only one of the uniform terms is sampled; the others count as their mean. */
 arl_ns arl_backoff_schedule(struct arl_random *random, int64_t tries, arl_ns low, arl_ns high);
 
-/* The pause (ns) of one that polls, after `failed` refusals in a row: 20 to 100 ms, growing to half a
- * second. These are constants: nothing that one waiter chose may delay another. */
+/* Returns the polling backoff (ns) after `failed` consecutive failed attempts: 20 to 100 ms, growing to 0.5
+ * s. The bounds are constants, so that one waiter's settings cannot delay another waiter. */
 arl_ns arl_backoff_poll(struct arl_random *random, int failed);
 
-/* The pause (ns) before an owed command is sent again that was refused `errors` times: 50 ms, doubling to 0.4 s, and
- * after half a minute 30 s; less up to a half. */
+/* Returns the backoff (ns) before retrying a release that has had `errors` error replies: 50 ms, doubling to
+ * 0.4 s, and 30 s after 100 errors (about half a minute). Jitter shortens it by up to half. */
 arl_ns arl_backoff_owed(struct arl_random *random, int errors);
 
 #endif

@@ -1,5 +1,6 @@
-/* check.h - what is true after every input, once arl_next has no more to give. It aborts where something is not: in debug
- * builds, in the tests, the simulator and the fuzzers; nothing is compiled with NDEBUG. */
+/* check.h - asserts the invariants that hold after every input, once arl_next has returned ARL_TICK. A
+ * violation aborts in debug builds, the tests, the simulator and the fuzzers. With NDEBUG, nothing is
+ * compiled. */
 #ifndef ARL_CHECK_H
 #define ARL_CHECK_H
 

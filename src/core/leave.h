@@ -1,73 +1,74 @@
-/* leave.h - tokens that were left: dead from then on (rule 3). The server is asked until nothing is owed.
+/* leave.h - retired tokens. A retired token is never used again (rule 3), and its release is retried until
+ * it succeeds or the token must have expired on the server.
  *
- * With a queue on the server a LEAVE deletes K, or gives it to the next process, and takes the token's entry
- * out of the queue. Else, and where a LEAVE fails, a RELEASE deletes K. */
+ * With a server-side queue, a LEAVE deletes K or grants it to the next process, and removes the token's entry
+ * from the queue. Without a queue, or if the LEAVE fails, a RELEASE deletes K. */
 #ifndef ARL_LEAVE_H
 #define ARL_LEAVE_H
 
 #include "waitq.h"
 
-/* The wait queue leaves its token, whatever state that is in. Returns it, for what its holder wants of it;
- * NULL where the server knows nothing of it. */
+/* Retires the wait queue's token, in any state. Returns the token so that the caller can configure its
+ * release, or NULL if the server cannot know the token. */
 struct arl_token *arl_leave(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
-/* The same after an error reply has ended all waiters: within the retry budget. */
+/* Like arl_leave, after an error reply has ended all waiters. The release is subject to the retry budget. */
 void arl_leave_after_error(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
-/* The wait queue forgets its token, which K keeps until it expires. */
+/* Retires the wait queue's token without a release: K keeps it until it expires. */
 void arl_leave_alone(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
-/* A token that was left alone is released after all. 0, or ARL_ENOMEM. */
+/* Releases a token that was earlier left to expire. Returns 0 or ARL_ENOMEM. */
 int arl_leave_lapsed(struct arl_engine *engine, struct arl_waitq *queue, const struct arl_lapsed *lapsed,
                      arl_ns now);
 
-/* K is to stay free for `opening` (ns): RELEASE now, LEAVE afterwards, and nothing is tried before its
- * answer. */
+/* Keeps K free for `opening` (ns): sends RELEASE now and LEAVE afterwards. Local waiters make no attempt
+ * before the reply to LEAVE. */
 void arl_leave_open(struct arl_token *token, arl_ns opening, arl_ns now);
 
-/* K is to go to the next local waiter: a RELEASE, which bypasses the server's queue, with that waiter's TRY
- * right behind it. */
+/* Passes K to the next local waiter: sends a RELEASE, which bypasses the server-side queue, immediately
+ * followed by that waiter's TRY. */
 void arl_leave_to_successor(struct arl_token *token);
 
-/* `releaser` gets the answer. Without one it ends when K must have expired, when the client would give up, or
- * when the release is deferred: whichever is first. */
+/* Reports the result of the release to `releaser`. Without a reply, the handle ends when K must have expired,
+ * when the client would give up, or when the release is deferred, whichever is first. */
 void arl_leave_report_to(struct arl_engine *engine, struct arl_token *token, struct arl_handle *releaser,
                          arl_ns now);
 
-/* The timer of a handle that waits for its release fired. */
+/* Handles the timer of a handle that waits for its release. */
 void arl_leave_releaser_due(struct arl_engine *engine, struct arl_handle *releaser, arl_ns now);
 
-/* K holds a newer token, so none of the failed attempts before it: those need no release. */
+/* Cancels the precautionary releases of failed attempts. K has a newer token, so it cannot have theirs. */
 void arl_leave_drop_precautions(struct arl_waitq *queue, arl_ns now);
 
-/* Sends what is due, frees what is done. */
+/* Queues the releases that are due, and frees the tokens that are done. */
 void arl_leave_step(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
-/* When (ns) it has something to do next by itself. */
+/* Returns when (ns) arl_leave_step next has work to do. */
 arl_ns arl_leave_deadline(const struct arl_engine *engine, const struct arl_waitq *queue);
 
-/* Do waiters wait for an answer about a token that was left? */
+/* Returns whether the waiters must wait for a reply about a retired token. */
 bool arl_leave_is_awaited(const struct arl_waitq *queue);
 
-/* The answer to a RELEASE or LEAVE. */
+/* Handles the reply to a RELEASE or LEAVE. */
 void arl_leave_answered(struct arl_engine *engine, struct arl_token *token, const struct arl_request *request,
                         enum arl_outcome outcome, int64_t value, arl_ns now);
 
-/* The server answers again: what it has refused goes out now. */
+/* Retries failed releases now, because another command has succeeded. */
 void arl_leave_hurry(struct arl_waitq *queue, arl_ns now);
 
-/* An older command of the token was answered, or can only be executed soon: K may hold the token that much
- * longer. */
+/* Postpones the token's assumed expiry, because an earlier command for it has just been answered or may still
+ * be executed shortly. */
 void arl_leave_prolonged(struct arl_token *token, arl_ns now);
 
-/* The connection is gone; called before the outbox forgets what was unanswered. */
+/* Handles a disconnect. Call it before the outbox clears the unanswered requests. */
 void arl_leave_cut(struct arl_token *token, arl_ns now);
 
-/* Those that wait for a release end for whom this ends it. */
+/* Ends the releasing handles that give up after this failure. */
 void arl_leave_fail(struct arl_engine *engine, struct arl_waitq *queue, const struct arl_failure *failure,
                     arl_ns now);
 
-/* Frees the token, whatever is owed. */
+/* Frees the token, even if its release is pending. */
 void arl_leave_forget(struct arl_engine *engine, struct arl_token *token);
 
 #endif

@@ -1,5 +1,5 @@
-/* list.h - intrusive doubly linked lists. A list is a ring through its head; a link that is in no list
- * points at itself. Nothing is allocated, nothing can fail; the memory belongs to the structs around. */
+/* list.h - intrusive, circular, doubly linked lists. A list is a ring through its head, and an unlinked node
+ * points to itself. Nothing is allocated and nothing can fail; the enclosing structs own the memory. */
 #ifndef ARL_LIST_H
 #define ARL_LIST_H
 
@@ -14,10 +14,11 @@ struct arl_link {
 /* The struct of `type` whose field `member` is the link at `pointer`. */
 #define ARL_OF(pointer, type, member) ((type *)(void *)((char *)(pointer) - offsetof(type, member)))
 
-/* The struct of `type` whose field `link` is at `at`, a place in the list `head`; NULL at its end. */
+/* The struct of `type` whose field `link` is at `at`, a position in the list `head`; NULL at the list's
+ * end. */
 #define ARL_AT(type, at, head) ((at) != (head) ? ARL_OF(at, type, link) : NULL)
 
-/* Goes through a list of such structs. The one at hand may leave it. */
+/* Iterates over a list of such structs. The current item may be removed. */
 #define ARL_EACH(type, item, head)                                                                           \
     for (type *item = ARL_AT(type, (head)->next, head), *item##_next;                                        \
          item != NULL && (item##_next = ARL_AT(type, item->link.next, head), true); item = item##_next)
@@ -39,7 +40,7 @@ static inline void arl_link_remove(struct arl_link *link)
     arl_link_init(link);
 }
 
-/* Puts `link`, which is in no list, before `place`: at the end where that is the head. */
+/* Inserts the unlinked `link` before `place`. If `place` is the head, this appends it. */
 static inline void arl_list_push(struct arl_link *place, struct arl_link *link)
 {
     link->prev = place->prev;
@@ -48,13 +49,13 @@ static inline void arl_list_push(struct arl_link *place, struct arl_link *link)
     place->prev = link;
 }
 
-/* The first link, or NULL. */
+/* Returns the first link, or NULL. */
 static inline struct arl_link *arl_list_first(const struct arl_link *head)
 {
     return arl_link_alone(head) ? NULL : head->next;
 }
 
-/* Takes the first link out; NULL when the list is empty. */
+/* Removes and returns the first link; NULL if the list is empty. */
 static inline struct arl_link *arl_list_pop(struct arl_link *head)
 {
     struct arl_link *first = arl_list_first(head);

@@ -1,4 +1,4 @@
-/* mem.h - the allocator that arl_settings hands in. */
+/* mem.h - wrappers for the allocator in struct arl_settings. */
 #ifndef ARL_MEM_H
 #define ARL_MEM_H
 
@@ -6,14 +6,14 @@
 
 #include "arl.h"
 
-/* `size` zeroed bytes, or NULL. The caller owns them until arl_mem_free. */
+/* Returns `size` zeroed bytes, or NULL. The caller frees them with arl_mem_free. */
 static inline void *arl_mem_new(const struct arl_settings *settings, size_t size)
 {
     void *memory = settings->alloc(settings->ctx, size);
     return memory != NULL ? memset(memory, 0, size) : NULL;
 }
 
-/* Gives back what arl_mem_new gave; NULL is allowed. */
+/* Frees memory from arl_mem_new. Accepts NULL. */
 static inline void arl_mem_free(const struct arl_settings *settings, void *memory)
 {
     if (memory != NULL)

@@ -1,14 +1,14 @@
-/* step.h - what a wait queue does next: called after everything that changed it. */
+/* step.h - advances a wait queue. Call arl_step after every change to the queue. */
 #ifndef ARL_STEP_H
 #define ARL_STEP_H
 
 #include "waitq.h"
 
-/* Does what is due, lets the right clocks run and sets the one timer. The wait queue is freed where nobody
- * needs it any more. */
+/* Performs the work that is due, updates the waiters' timeouts and sets the queue's timer. Frees the wait
+ * queue if it is idle. */
 void arl_step(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
-/* Nothing is tried for a while, since K was somebody's or an error came. */
+/* Starts a backoff after an attempt has found K taken or got an error reply. */
 void arl_step_pause(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
 #endif
