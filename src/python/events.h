@@ -1,15 +1,16 @@
-/* events.h - what the engine says: a lock or an awaitable learns of it at once.
+/* events.h - applies the engine's events to holds and awaitables immediately.
  *
- * Nothing here calls Python code, so that the engine's state and ours never part. */
+ * Nothing here calls Python code, so the engine's state and this layer's state never diverge. */
 #ifndef PYTHON_EVENTS_H
 #define PYTHON_EVENTS_H
 
 #include "python/objects.h"
 
-/* Takes the engine's events. `command`: up to one that is to be written now, which counts as sent: true; or NULL. */
+/* Handles the engine's pending events. If `command` is not NULL and a command is ready, fills it in and
+ * returns true; the command counts as sent, and must be written now. */
 bool events_take(struct session *session, arl_ns now, struct arl_command *command);
 
-/* What Python calls a cause; constant text. */
+/* Returns the Python layer's name for a cause, as a static string. */
 const char *events_cause(enum arl_cause cause);
 
 /* Drops the handle and wakes the hold's acquire or release with this result. `error` may be NULL. */
@@ -19,7 +20,7 @@ void events_end_operation(struct session *session, struct hold *hold, enum arl_c
 /* Queues a call of one of the session's methods for the loop. `arguments` is a tuple. */
 void events_call_later(struct session *session, const char *method, PyObject *arguments);
 
-/* The hold is about to give up its handle: an extension in progress fails. */
+/* Fails the hold's pending extension, if any. Call it before the hold drops its handle. */
 void events_cancel_extension(struct hold *hold);
 
 #endif

@@ -1,22 +1,23 @@
-/* future.h - an awaitable as the future that it yields.
+/* future.h - the asyncio future protocol of an awaitable, which yields itself.
  *
- * `_asyncio_future_blocking` is None but for the moment between the yield and the task's taking it, so that
- * asyncio.isfuture says False. */
+ * `_asyncio_future_blocking` is None except between the yield and the moment at which the task receives it,
+ * so asyncio.isfuture returns False. */
 #ifndef PYTHON_FUTURE_H
 #define PYTHON_FUTURE_H
 
 #include "python/objects.h"
 
-/* Takes the callback out, with its context; both are the caller's, who owns the awaitable. */
+/* Removes and returns the callback, and its context in *context. Both references pass to the caller, which
+ * must own a reference to the awaitable. */
 PyObject *future_take_callback(struct awaitable *awaitable, PyObject **context);
 
-/* Has the loop call the callback in its next iteration. 0, or -1 with an exception. */
+/* Schedules the callback for the loop's next iteration. Returns 0, or -1 with an exception. */
 int future_schedule_callback(struct awaitable *awaitable);
 
-/* What a callback is to be called with; borrowed. */
+/* Returns the argument to pass to `callback` (borrowed). */
 PyObject *future_wakeup_argument(struct awaitable *awaitable, PyObject *callback);
 
-/* Methods of the Python type: those of asyncio.Future that a task calls, with their meaning. */
+/* The methods of asyncio.Future that a task calls, with the same semantics. */
 PyObject *future_add_done_callback(PyObject *self, PyObject *const *args, Py_ssize_t nargs,
                                    PyObject *kwnames);
 PyObject *future_cancel(PyObject *self, PyObject *args, PyObject *kwargs);

@@ -4,33 +4,36 @@
 
 #include "python/objects.h"
 
-/* A hold of the Python class KeyHold that is not acquired yet. New reference; NULL with an exception. */
+/* Creates an unacquired hold of the Python class KeyHold. Returns a new reference, or NULL with an
+ * exception. */
 struct hold *hold_new(struct module_state *state, PyTypeObject *type, PyObject *redis, PyObject *name,
                       PyObject *options);
 
-/* For how long (ns) the lease is certain; 0 if it is not held. No I/O; any thread. */
+/* Returns how long (ns) the lease remains valid, or 0 if it is not held. No I/O; any thread. */
 arl_ns hold_remaining(struct hold *hold);
 
-/* The name without Redisson's prefix. New reference; NULL with an exception. */
+/* Returns the name without Redisson's prefix: a new reference, or NULL with an exception. */
 PyObject *hold_key(const struct hold *hold);
 
-/* `owner` is a task, which is referenced weakly, a thread ID, or None. 0, or -1 with an exception. */
+/* Sets the owner: a task (referenced weakly), a thread ID, or None. Returns 0, or -1 with an exception. */
 int hold_set_owner(struct hold *hold, PyObject *owner);
 
-/* The owner, only to be compared; NULL if there is none or the task was collected. */
+/* Returns the owner, for comparison only; NULL if there is none or the task was collected. */
 const void *hold_owner(const struct hold *hold);
 
-/* Do both have an owner, and the same one? */
+/* Returns whether both holds have an owner, and it is the same. */
 bool hold_shares_owner(const struct hold *hold, const struct hold *other);
 
-/* 0, or -1 with RuntimeError if it is held on another event loop than the running one. */
+/* Returns 0, or -1 with RuntimeError if the hold is held on an event loop other than the running one. */
 int hold_check_loop(struct hold *hold);
 
-/* Points want->key at the key's bytes. Returns a new reference to their owner; NULL with an exception. */
+/* Points want->key at the key's bytes. Returns a new reference to the object that owns them, or NULL with an
+ * exception. */
 PyObject *hold_encode_key(const struct hold *hold, const struct session *s, struct arl_want *want);
 
-/* Starts the release of a key that a lapsed timed hold has left to the server: once, and not in a forked child. With
- * `later` it starts in the loop's next iteration, and any thread may call. 0, or -1 with an exception. */
+/* Starts the release of a key that a lapsed timed hold has left to expire: at most once, and never in a
+ * forked child. With `later`, the release starts in the loop's next iteration, and any thread may call this.
+ * Returns 0, or -1 with an exception. */
 int hold_release_lapsed(struct hold *hold, bool later);
 
 #endif

@@ -1,16 +1,16 @@
-/* tasks.h - waking the tasks whose calls can go on. */
+/* tasks.h - wakes the tasks whose calls can resume. */
 #ifndef PYTHON_TASKS_H
 #define PYTHON_TASKS_H
 
 #include "python/objects.h"
 
-/* From a callback of the loop: runs the steps of those that are ready, right here where that can be. */
+/* Runs one step of each ready task, directly if possible. Call it from a loop callback. */
 void tasks_run(struct session *session);
 
-/* The loop runs them in its next iteration. */
+/* Schedules the ready tasks for the loop's next iteration. */
 void tasks_schedule(struct session *session);
 
-/* Nobody will hear of what is ready: the session has ended. */
+/* Discards the ready list without waking its tasks, because the session has ended. */
 void tasks_forget(struct session *session);
 
 #endif

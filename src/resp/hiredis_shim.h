@@ -1,5 +1,5 @@
-/* hiredis_shim.h - what we use of hiredis's reader; no other file depends on its version. Before 1.0 it has
- * no pushes. */
+/* hiredis_shim.h - the parts of hiredis's reader that this layer uses. No other file depends on the hiredis
+ * version. Versions before 1.0 do not support pushes. */
 #ifndef RESP_HIREDIS_SHIM_H
 #define RESP_HIREDIS_SHIM_H
 
@@ -9,7 +9,7 @@
 #error "aioredlock_c needs hiredis 1.0 or later"
 #endif
 
-/* The item that the reader is in the middle of, or NULL between two. */
+/* Returns the partly parsed item, or NULL between two items. */
 static inline const redisReadTask *resp_hiredis_current(const redisReader *reader)
 {
     return reader->ridx < 0 ? NULL : reader->task[reader->ridx];

@@ -1,18 +1,18 @@
-/* scripts.h - what each verb is on the wire: its script, its words, its answers. */
+/* scripts.h - the wire format of each verb: its script, its arguments and its valid replies. */
 #ifndef RESP_SCRIPTS_H
 #define RESP_SCRIPTS_H
 
 #include "core/arl.h"
 
-#define RESP_SHA1_LENGTH 40             /* hexadecimal digits of a digest */
+#define RESP_SHA1_LENGTH 40             /* hexadecimal digits in a digest */
 #define RESP_LEGACY_TERM_KEY "arl-term" /* TERM runs resp_legacy_term on this key */
 
 struct resp_script {
-    const char *text; /* what EVAL sends */
-    const char *sha1; /* its SHA1 in lower-case hexadecimal: what EVALSHA sends */
+    const char *text; /* sent by EVAL */
+    const char *sha1; /* the text's SHA1 in lower-case hexadecimal, sent by EVALSHA */
 };
 
-/* What differs from command to command. In `words` of struct resp_verb one byte stands for each. */
+/* The variable arguments of a command. Each is a one-byte placeholder in resp_verb.words. */
 enum resp_word {
     WORD_SCRIPT = 1,
     WORD_KEY,
@@ -26,17 +26,17 @@ enum resp_word {
 
 struct resp_verb {
     const struct resp_script *script; /* NULL: a plain command */
-    const char *words;                /* the command as it is sent, but for the above; it begins with "*N" */
-    int64_t low, high;                /* of an integer reply, both included */
-    int64_t other_type;               /* the answer where K is no string, or RESP_NO_ANSWER */
+    const char *words;                /* the RESP template with placeholders; begins with "*N" */
+    int64_t low, high;                /* inclusive range of a valid integer reply */
+    int64_t other_type;               /* the value to report if K is not a string, or RESP_NO_ANSWER */
 };
 
-#define RESP_NO_ANSWER INT64_MIN /* it is asked again: the script ended before it came to the queue */
+#define RESP_NO_ANSWER INT64_MIN /* retry the command: the script failed before it reached the queue */
 
 extern const struct resp_verb resp_verbs[ARL_VERBS];
 extern const struct resp_script resp_replicated_check, resp_legacy_term;
 
-/* The script that a command runs, or NULL. */
+/* Returns the script that a command runs, or NULL. */
 static inline const struct resp_script *resp_script_of(const struct arl_command *command)
 {
     if (command->verb == ARL_CHECK && command->replicas > 0)
