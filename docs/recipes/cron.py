@@ -23,7 +23,7 @@ async def main() -> None:
     today = datetime.now(timezone.utc).date().isoformat()
     async with Redis.from_url(URL, decode_responses=True) as redis:
         # The other machines wait here, and take over if this one fails.
-        async with Lock(redis, "nightly", blocking_timeout=WAIT_TIMEOUT, on_lost="cancel"):
+        async with Lock(redis, "lock:nightly", blocking_timeout=WAIT_TIMEOUT, on_lost="cancel"):
             if await redis.get("nightly:done") != today:
                 await asyncio.wait_for(job(), JOB_TIMEOUT)
                 await redis.set("nightly:done", today)

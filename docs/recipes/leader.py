@@ -24,7 +24,7 @@ async def campaign(redis: Redis) -> None:
     while True:
         try:
             # Waits for the current leader, and through outages of the server.
-            async with Lock(redis, "leader", lease=LEASE, on_lost="cancel") as lock:
+            async with Lock(redis, "lock:leader", lease=LEASE, on_lost="cancel") as lock:
                 await lead(lock)
         except LockLostError as error:
             print("stepped down:", error, flush=True)

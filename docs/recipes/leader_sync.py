@@ -24,7 +24,7 @@ def campaign(redis: Redis) -> None:
     while True:
         try:
             # Waits for the current leader, and through outages of the server.
-            with Lock(redis, "leader", lease=LEASE) as lock:
+            with Lock(redis, "lock:leader", lease=LEASE) as lock:
                 lead(lock)
         except LockLostError as error:
             print("stepped down:", error, flush=True)

@@ -11,7 +11,7 @@ from aioredlock_c import Lock, LockLostError
 
 
 async def import_orders(redis: Redis) -> None:
-    async with Lock(redis, "import-orders", on_lost="cancel") as lock:
+    async with Lock(redis, "lock:import-orders", on_lost="cancel") as lock:
         for page in range(60):
             await asyncio.sleep(0.5)  # fetch a page; cancelled if the lock is lost
             lock.ensure_held(2)  # raises unless 2 s of the lease are left

@@ -14,14 +14,15 @@ redis = Redis.from_url(os.environ.get("REDIS_URL", "redis://localhost"))
 app = FastAPI()
 app.mount("/metrics", make_asgi_app())
 
-WAIT_SECONDS = Histogram("lock_wait_seconds", "Time spent waiting for a lock", ["key", "outcome"])
-HOLD_SECONDS = Histogram("lock_hold_seconds", "Time for which a lock was held", ["key", "outcome"])
+KINDS = ("lock:report", "lock:user", "lock:order")  # the prefixes of your lock names
+WAIT_SECONDS = Histogram("lock_wait_seconds", "Time spent waiting for a lock", ["kind", "outcome"])
+HOLD_SECONDS = Histogram("lock_hold_seconds", "Time for which a lock was held", ["kind", "outcome"])
 
 
 def observe(event: LockEvent) -> None:
     histogram = WAIT_SECONDS if event.phase == "wait" else HOLD_SECONDS
-    # Each distinct key creates new time series, so keep IDs out of this label.
-    histogram.labels(event.key, event.outcome).observe(event.seconds)
+    kind = next((prefix for prefix in KINDS if event.key.startswith(prefix)), "other")
+    histogram.labels(kind, event.outcome).observe(event.seconds)
 
 
 class LockCollector:
@@ -41,5 +42,5 @@ REGISTRY.register(LockCollector())
 
 @app.post("/report")
 async def report() -> str:
-    async with Lock(redis, "report"):
+    async with Lock(redis, "lock:report"):
         return "done"

@@ -32,7 +32,7 @@ async def main() -> None:
     watch_locks(record)
     async with Redis.from_url(os.environ.get("REDIS_URL", "redis://localhost")) as redis:
         with tracer.start_as_current_span("nightly job"):
-            async with Lock(redis, "nightly"):
+            async with Lock(redis, "lock:nightly"):
                 await asyncio.sleep(0.1)  # the work
 
 

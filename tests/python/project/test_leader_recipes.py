@@ -37,7 +37,7 @@ def programs(server, tmp_path):
 
 
 def has_waiters(server):
-    return server.admin().type("leader:arl-queue") == "list"  # a string there only marks a polling client
+    return server.admin().type("lock:leader:arl-queue") == "list"  # a string only marks a polling client
 
 
 def state(replica):
@@ -63,13 +63,13 @@ def test_sigterm_ends_a_wait_and_hands_over_a_term(recipe, server, programs):
     successor = programs.recipe(f"{recipe}.py")
     eventually(lambda: has_waiters(server), 30)
     assert_exclusive(not successor.lines)
-    assert server.admin().ttl("leader") > 300
+    assert server.admin().ttl("lock:leader") > 300
     leader.process.send_signal(signal.SIGTERM)
     eventually(lambda: state(successor) == "leading", 30)
     assert (leader.wait(), set(leader.lines)) == (0, {"leading"})
     successor.process.send_signal(signal.SIGTERM)
     assert (successor.wait(), set(successor.lines)) == (0, {"leading"})
-    assert not server.admin().exists("leader")
+    assert not server.admin().exists("lock:leader")
 
 
 @pytest.mark.slow
@@ -79,9 +79,9 @@ def test_a_leader_steps_down_and_campaigns_again(recipe, server, programs):
         replica = programs.script(REPLICA, recipe, "0.6")
         eventually(lambda: state(replica) == "leading", 30)
 
-        server.admin().set("leader", "another replica")
+        server.admin().set("lock:leader", "another replica")
         eventually(lambda: state(replica) == "stepped down", 30)
-        server.admin().delete("leader")
+        server.admin().delete("lock:leader")
         eventually(lambda: state(replica) == "leading", 30)
 
         proxy.refuse()

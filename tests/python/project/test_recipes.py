@@ -9,13 +9,12 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
-import redis.exceptions
 from support.recipes import RECIPES, Programs
 from support.servers import Server, found_binaries, running_server
 from support.waiting import aeventually, eventually
@@ -57,33 +56,26 @@ def imported(name: str, server: Server) -> Iterator[Any]:
 @needs_cancel
 def test_an_endpoint_answers_409_when_busy_and_503_when_the_lock_is_lost(server: Server) -> None:
     httpx = pytest.importorskip("httpx")
-    fastapi = pytest.importorskip("fastapi")
+    pytest.importorskip("fastapi")
 
     async def main(module: Any) -> None:
         transport = httpx.ASGITransport(module.app)
         async with httpx.AsyncClient(transport=transport, base_url="http://test") as http:
-            first = asyncio.create_task(http.post("/report"))
-            await aeventually(lambda: server.admin().exists("report"))
-            assert (await http.post("/report")).status_code == 409
+            first = asyncio.create_task(http.post("/users/1/report"))
+            await aeventually(lambda: server.admin().keys("lock:reports:permit-?"))
+            assert (await http.post("/users/1/report")).status_code == 409
+            assert (await http.post("/users/2/report")).json() == {"report": "done"}
             assert (await first).json() == {"report": "done"}
-            assert not server.admin().exists("report")
+            assert not server.admin().keys("lock:*")
 
-            async def endless(lock: Lock = fastapi.Depends(module.report_lock, scope="function")) -> None:  # noqa: B008
-                server.admin().delete("report")
-                await lock.owned()  # finds the loss before the next renewal would
-                await asyncio.Event().wait()
-
-            module.app.post("/endless")(endless)
-            assert (await asyncio.wait_for(http.post("/endless"), 30)).status_code == 503
-
-            lost = asyncio.create_task(http.post("/report"))
-            await aeventually(lambda: server.admin().exists("report"))
-            server.admin().set("report", "somebody else")
+            lost = asyncio.create_task(http.post("/users/1/report"))
+            await aeventually(lambda: server.admin().exists("lock:user:1"))
+            server.admin().set("lock:user:1", "somebody else")
             assert (await lost).status_code == 503
-            server.admin().delete("report")
+            server.admin().delete("lock:user:1")
 
             server.stop()
-            assert (await http.post("/report")).status_code == 503
+            assert (await http.post("/users/1/report")).status_code == 503
         await module.redis.aclose()
 
     with imported("fastapi_lock", server) as module:
@@ -91,25 +83,38 @@ def test_an_endpoint_answers_409_when_busy_and_503_when_the_lock_is_lost(server:
 
 
 @needs_cancel
-def test_the_errors_of_an_endpoint_are_its_own(server: Server) -> None:
-    """They are not turned into 409 or 503, even if they have the same class as an error of the lock."""
+def test_a_dependency_with_function_scope_turns_a_loss_into_503(server: Server) -> None:
+    """Whether the loss cancels the endpoint, or only the release finds it. Other errors propagate."""
     httpx = pytest.importorskip("httpx")
     fastapi = pytest.importorskip("fastapi")
 
     async def main(module: Any) -> None:
-        async def broken() -> None:
-            raise errors.pop()
+        async def report_lock() -> AsyncIterator[Lock]:
+            async with Lock(module.redis, "lock:report", on_lost="cancel") as lock:
+                yield lock
 
-        locked = [fastapi.Depends(module.report_lock, scope="function")]
-        module.app.post("/broken", dependencies=locked)(broken)
-        errors = [redis.exceptions.ConnectionError("of a query"), LockNotAcquiredError("of another lock")]
-        async with httpx.AsyncClient(
-            transport=httpx.ASGITransport(module.app), base_url="http://test"
-        ) as http:
-            while errors:
-                with pytest.raises(type(errors[-1]), match="^of a"):
-                    await http.post("/broken")
-                assert not server.admin().exists("report")
+        held = fastapi.Depends(report_lock, scope="function")
+
+        async def endless(lock: Lock = held) -> None:
+            server.admin().delete("lock:report")
+            await lock.owned()  # finds the loss before the next renewal would
+            await asyncio.Event().wait()
+
+        async def unaware(lock: Lock = held) -> None:
+            server.admin().delete("lock:report")
+
+        async def broken(lock: Lock = held) -> None:
+            raise KeyError("of the endpoint")
+
+        for endpoint in (endless, unaware, broken):
+            module.app.post(f"/{endpoint.__name__}")(endpoint)
+        transport = httpx.ASGITransport(module.app)
+        async with httpx.AsyncClient(transport=transport, base_url="http://test") as http:
+            assert (await asyncio.wait_for(http.post("/endless"), 30)).status_code == 503
+            assert (await http.post("/unaware")).status_code == 503
+            with pytest.raises(KeyError, match="of the endpoint"):
+                await http.post("/broken")
+            assert not server.admin().exists("lock:report")
         await module.redis.aclose()
 
     with imported("fastapi_lock", server) as module:
@@ -144,9 +149,9 @@ def test_each_process_takes_the_lock_of_a_missing_value_once(server: Server) -> 
 def test_a_long_job_stops_when_its_lock_is_lost(server: Server, programs: Programs) -> None:
     job = programs.recipe("long_job.py")
     eventually(lambda: job.lines, 20)
-    server.admin().set("import-orders", "somebody else")
+    server.admin().set("lock:import-orders", "somebody else")
     assert job.wait() == 1
-    assert re.match("stopped: .*'import-orders'.*somebody else", job.lines[-1])
+    assert re.match("stopped: .*'lock:import-orders'.*somebody else", job.lines[-1])
 
 
 @needs_cancel
@@ -156,7 +161,7 @@ def test_a_long_job_ends_on_sigterm_and_frees_its_lock(server: Server, programs:
     job.process.send_signal(signal.SIGTERM)
     assert job.wait() == 1
     assert job.lines[-1] == "stopped by SIGTERM"
-    assert not server.admin().exists("import-orders")
+    assert not server.admin().exists("lock:import-orders")
 
 
 @pytest.mark.wall_clock
@@ -166,13 +171,13 @@ def test_a_cron_job_that_hangs_ends_and_frees_its_lock(server: Server) -> None:
         module.JOB_TIMEOUT = 0.05
         with pytest.raises(TimeoutError):
             asyncio.run(module.main())
-    assert not server.admin().exists("nightly", "nightly:done")
+    assert not server.admin().exists("lock:nightly", "nightly:done")
 
 
 @pytest.mark.wall_clock
 @needs_cancel
 def test_a_cron_job_does_not_wait_forever(server: Server) -> None:
-    server.admin().set("nightly", "another machine")
+    server.admin().set("lock:nightly", "another machine")
     with imported("cron", server) as module:
         module.WAIT_TIMEOUT = 0.05
         with pytest.raises(LockNotAcquiredError):
@@ -196,7 +201,7 @@ def test_a_cron_job_that_crashed_is_done_by_the_next_machine(server: Server, pro
     eventually(lambda: first.lines, 20)
     second = programs.recipe("cron.py")
     first.process.kill()
-    server.admin().pexpire("nightly", 1000)  # skip most of the lease
+    server.admin().pexpire("lock:nightly", 1000)  # skip most of the lease
     assert second.wait() == 0
     assert second.lines == ["working"]
 
@@ -221,6 +226,9 @@ def test_prometheus_gets_histograms_and_counters(server: Server) -> None:
         transport = httpx.ASGITransport(module.app)
         async with httpx.AsyncClient(transport=transport, base_url="http://test") as http:
             assert (await http.post("/report")).json() == "done"
+            for name in ("lock:user:1", "lock:user:2", "unlisted:1", "unlisted:2"):
+                async with Lock(module.redis, name):
+                    pass
             metrics: str = (await http.get("/metrics/")).text
         await module.redis.aclose()
         return metrics
@@ -228,9 +236,11 @@ def test_prometheus_gets_histograms_and_counters(server: Server) -> None:
     with imported("prometheus", server) as module:
         metrics = asyncio.run(main(module))
         module.stop_watching()
-    assert 'lock_wait_seconds_count{key="report",outcome="acquired"} 1.0' in metrics
-    assert 'lock_hold_seconds_count{key="report",outcome="released"} 1.0' in metrics
-    assert "\nlocks_acquired_total 1.0" in metrics
+    assert 'lock_wait_seconds_count{kind="lock:report",outcome="acquired"} 1.0' in metrics
+    assert 'lock_hold_seconds_count{kind="lock:report",outcome="released"} 1.0' in metrics
+    assert 'lock_hold_seconds_count{kind="lock:user",outcome="released"} 2.0' in metrics
+    assert set(re.findall('kind="(.*?)"', metrics)) == {"lock:report", "lock:user", "other"}
+    assert "\nlocks_acquired_total 5.0" in metrics
     assert "\nlocks_held_now 0.0" in metrics
 
 
@@ -246,4 +256,4 @@ def test_spans_have_the_span_of_the_acquire_as_parent(programs: Programs) -> Non
     wait, hold, job = spans
     assert [wait["name"], hold["name"], job["name"]] == ["lock wait", "lock hold", "nightly job"]
     assert wait["parent_id"] == hold["parent_id"] == job["context"]["span_id"]
-    assert hold["attributes"] == {"lock.key": "nightly", "lock.outcome": "released"}
+    assert hold["attributes"] == {"lock.key": "lock:nightly", "lock.outcome": "released"}
