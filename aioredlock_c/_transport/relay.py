@@ -20,14 +20,14 @@ class Relay:
 
         relay = Relay(client.execute_command)
 
-        async with Lock(relay, "nightly"):
+        async with Lock(relay, "lock:nightly"):
             ...
 
     The commands for each key are sent in order. Over a relay, waiters poll instead of queueing on the server, the
     watchdog thread cannot renew leases while the event loop is blocked, and `protect_locks()` is not available.
 
     Args:
-        execute: A coroutine function that sends one command, called as `await execute("SET", b"nightly", ...)`. The
+        execute: A coroutine function that sends one command, called as `await execute("SET", b"key", ...)`. The
             command name is a `str`, and the arguments are `bytes` or `str`. It must return the reply as redis-py would,
             within 5 s. A `ConnectionError` or `TimeoutError` of any library counts as an outage; other exceptions reach
             the caller of the lock unchanged.
