@@ -168,13 +168,10 @@ def node_of(client: ClusterClient, name: str, redirect: str | None) -> Node:
     if redirect is not None:
         slot, target = _parse_redirect(client, redirect, address_of(client, name))
         _moved_slots.setdefault(client, {})[slot] = target
-    address, nodes = address_of(client, name), _nodes.setdefault(client, [])
-    for node in nodes:
-        if node.address == address:
-            node.name = name
-            return node
-    node = Node(client, address, name)
-    nodes.append(node)
+    address = address_of(client, name)
+    if (node := _reuse_node(client, address, name)) is None:
+        node = Node(client, address, name)
+        _nodes.setdefault(client, []).append(node)
     return node
 
 
@@ -182,6 +179,11 @@ def known_node(client: ClusterClient, name: str) -> Node | None:
     """Like `node_of`, for any thread: it returns None if no lock has used that node yet."""
     slot = cluster_client.slot_of(client, name)
     address = _moved_slots.get(client, {}).get(slot) or cluster_client.known_primary(client, slot)
+    return _reuse_node(client, address, name)
+
+
+def _reuse_node(client: ClusterClient, address: Address | None, name: str) -> Node | None:
+    """Return the existing node at an address, and record `name` as a key that it serves."""
     for node in _nodes.get(client, ()):
         if node.address == address:
             node.name = name
