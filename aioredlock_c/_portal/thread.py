@@ -60,9 +60,8 @@ class _TolerantSelector(SelectorWrapper):
         except (OSError, ValueError) as error:
             self._on_error(error)
         if timeout != 0:
-            gevent.caller_latch().acquire(
-                timeout=SELECT_RETRY_DELAY
-            )  # applications' tests replace time.sleep
+            # Applications' tests replace time.sleep.
+            gevent.caller_latch().acquire(timeout=SELECT_RETRY_DELAY)
         return []
 
 
@@ -78,11 +77,10 @@ class IOThread:
         )
         if cooperative is None:
             self.loop: BackgroundLoop = _NativeLoop(self._selector)
+            self.loop.call_soon(self._open_gate)
         else:
             self._selector = gevent.HidingSelector(self._selector)
             self.loop = BackgroundLoop(self._selector)
-        if cooperative is None:
-            self.loop.call_soon(self._open_gate)
         self.state = _State.SERVING
         self.exiting = False  # the program's exit can stop only the calls that this thread runs
         self._get_ident = gevent.native_ident if cooperative is None else threading.get_ident
@@ -96,12 +94,7 @@ class IOThread:
 
     def admits_caller(self) -> bool:
         """Return whether the caller may begin an operation itself, which blocks its system thread for a moment."""
-        return (
-            self._host is None
-            and not self.exiting
-            and self._ident != self._get_ident()
-            and gevent.may_block()
-        )
+        return self._host is None and not self.exiting and not self.is_current() and gevent.may_block()
 
     def latch(self) -> gevent.Latch:
         """Create a latch for the caller to wait on, which this thread releases."""
@@ -167,11 +160,6 @@ class IOThread:
 _threads: dict[int, IOThread] = {}
 _exit_callbacks: list[Callable[[], Awaitable[None]]] = []
 _failure_callbacks: list[Callable[[Exception], object]] = []
-
-
-def io_loop() -> asyncio.AbstractEventLoop:
-    """Return the event loop of `io_thread()`."""
-    return io_thread().loop
 
 
 def io_thread() -> IOThread:

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from support.looped import HOST, reset
 from support.proxy import reply_length
 
-from aioredlock_c._portal.thread import io_loop
+from aioredlock_c._portal.thread import io_thread
 from contract.holder import finished, in_thread
 
 
@@ -107,7 +107,7 @@ def take_down(proxy):
 
 async def on_both_loops(function):
     """Await `function()` on the loop of the asyncio locks and, concurrently, on that of the synchronous ones."""
-    other = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(function(), io_loop()))
+    other = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(function(), io_thread().loop))
     try:
         await function()
     finally:

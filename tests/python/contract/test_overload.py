@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from aioredlock_c._portal.thread import io_loop
+from aioredlock_c._portal.thread import io_thread
 from contract.holder import TIMEOUT, finished, in_thread, start_block
 from contract.scene import all_finished, concurrently, for_all_of, until, with_scenes
 from contract.stepping import on_both_loops
@@ -140,7 +140,7 @@ async def test_slow_loop_connects_and_acquires(scenes):
         scene.client = scene.new_client(
             socket_timeout=5 * iteration, socket_connect_timeout=5 * iteration, retry=None
         )
-    with slow_iterations(asyncio.get_running_loop(), iteration), slow_iterations(io_loop(), iteration):
+    with slow_iterations(asyncio.get_running_loop(), iteration), slow_iterations(io_thread().loop, iteration):
         await concurrently(lambda scene: scene.lock_once(), scenes)
 
 
