@@ -28,13 +28,14 @@ arl_ns arl_random_between(struct arl_random *random, arl_ns low, arl_ns high)
     return low + (arl_ns)(next_word(random) % span);
 }
 
-arl_ns arl_backoff_schedule(struct arl_random *random, int64_t tries, arl_ns low, arl_ns high)
+arl_ns arl_backoff_schedule(struct arl_random *random, int64_t attempts, arl_ns low, arl_ns high)
 {
     arl_ns mean = low / 2 + high / 2, half = (high - low) / 2;
     double growing =
-        tries > 3 ? (double)(tries - 3) * (double)(tries - 2) / 2 : 0; /* 1 + 2 + .. + (tries - 3) */
-    double total = (double)arl_ns_max(mean, ARL_MS) * (double)tries + (double)mean * growing - (double)half;
-    if (tries <= 0)
+        attempts > 3 ? (double)(attempts - 3) * (double)(attempts - 2) / 2 : 0; /* 1 + 2 + .. + (tries - 3) */
+    double total =
+        (double)arl_ns_max(mean, ARL_MS) * (double)attempts + (double)mean * growing - (double)half;
+    if (attempts <= 0)
         return 0;
     arl_ns drawn = arl_random_between(random, 0, 2 * half);
     return total < (double)(ARL_NEVER / 2) ? arl_ns_add((arl_ns)total, drawn) : ARL_NEVER;

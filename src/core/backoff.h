@@ -14,7 +14,7 @@ arl_ns arl_random_between(struct arl_random *random, arl_ns low, arl_ns high);
 /* Returns the total wait (ns) of a waiter with a retry count. The delay after failed attempt i (from 0) is
  * mean * max(0, i - 2) + uniform(low, high), where mean = (low + high) / 2; an attempt takes at least 1 ms.
  * Only one of the uniform terms is sampled; the others count as their mean. */
-arl_ns arl_backoff_schedule(struct arl_random *random, int64_t tries, arl_ns low, arl_ns high);
+arl_ns arl_backoff_schedule(struct arl_random *random, int64_t attempts, arl_ns low, arl_ns high);
 
 /* Returns the polling backoff (ns) after `failed` consecutive failed attempts: 20 to 100 ms, growing to 0.5
  * s. The bounds are constants, so that one waiter's settings cannot delay another waiter. */

@@ -17,9 +17,9 @@ const struct arl_verdict *arl_verdict(const struct arl_engine *engine)
     return &engine->barrier.verdict;
 }
 
-arl_ns arl_wait_timeout(const struct arl_engine *engine)
+arl_ns arl_replica_timeout(const struct arl_engine *engine)
 {
-    return arl_engine_wait_timeout(engine);
+    return arl_engine_replica_timeout(engine);
 }
 
 /* ---- writing ---- */
@@ -53,9 +53,9 @@ void arl_barrier_sent(struct arl_engine *engine, struct arl_request *request, ar
         arl_outbox_sent(&engine->outbox, request, 0, now);
         *out = (struct arl_command){.verb = verb,
                                     .request = request->number,
-                                    .whole = request->whole,
+                                    .with_text = request->with_text,
                                     .key = "",
-                                    .ttl = arl_engine_wait_timeout(engine),
+                                    .ttl = arl_engine_replica_timeout(engine),
                                     .sent_at = now};
     } else {
         if (arl_kinds[request->verb].class != ARL_CLASS_OWED)
@@ -116,7 +116,7 @@ static bool counts(const struct arl_engine *engine, const struct arl_token *toke
 
 static bool is_permanent(enum arl_outcome outcome)
 {
-    return outcome == ARL_LASTS || outcome == ARL_UNSURE;
+    return outcome == ARL_PERMANENT_ERROR || outcome == ARL_OUTCOME_UNKNOWN;
 }
 
 /* Why replies of this batch do not count, for those that do not. ARL_OUTDATED: the server grants locks now. */
@@ -124,11 +124,11 @@ static struct arl_verdict explain(const struct arl_barrier *barrier, enum arl_ou
                                   arl_ns valid_from, arl_ns now)
 {
     struct arl_verdict verdict = {.request = barrier->term.number};
-    if (barrier->wait_outcome != ARL_ANSWERED) {
+    if (barrier->wait_outcome != ARL_EXECUTED) {
         verdict.rejection = ARL_WAIT_FAILED;
         verdict.request = barrier->wait.number;
         verdict.permanent = is_permanent(barrier->wait_outcome);
-    } else if (term_outcome != ARL_ANSWERED) {
+    } else if (term_outcome != ARL_EXECUTED) {
         verdict.rejection = ARL_TERM_FAILED;
         verdict.permanent = is_permanent(term_outcome);
     } else if (valid_from == ARL_NEVER) {
@@ -155,11 +155,12 @@ static void confirm_refusals(struct arl_barrier *barrier, struct arl_waitq *queu
 /* A retry writes again, so replicas that need longer than one WAIT would never catch up. Repeating the WAIT does not
  * help, because Redis 6.2 and 7.0 then wait for all writes since. Only a batch that has written shows that they are
  * fast again. No lease could be kept with a delay above half of `grace`. */
-static void adapt_wait_timeout(struct arl_engine *engine, bool replicas_respond, bool has_written)
+static void adapt_replica_timeout(struct arl_engine *engine, bool replicas_respond, bool has_written)
 {
     struct arl_barrier *barrier = &engine->barrier;
-    arl_ns needed = arl_ns_min(2 * barrier->wait_took, arl_ns_min(barrier->grace / 2, ARL_MAX_WAIT_TIMEOUT));
-    arl_ns extra = needed - arl_engine_usual_wait_timeout(engine);
+    arl_ns needed =
+        arl_ns_min(2 * barrier->wait_took, arl_ns_min(barrier->grace / 2, ARL_MAX_REPLICA_TIMEOUT));
+    arl_ns extra = needed - arl_engine_usual_replica_timeout(engine);
     barrier->extra_wait = replicas_respond ? arl_ns_max(extra, has_written ? 0 : barrier->extra_wait) : 0;
 }
 
@@ -167,7 +168,7 @@ static void settle_batch(struct arl_engine *engine, enum arl_outcome outcome, in
 {
     struct arl_barrier *barrier = &engine->barrier;
     const struct arl_barrier_replies replies = {barrier->acknowledged,
-                                                outcome == ARL_ANSWERED ? term_ms : -1};
+                                                outcome == ARL_EXECUTED ? term_ms : -1};
     arl_ns valid_from = arl_barrier_valid_from(engine, &replies, now);
     const struct arl_verdict verdict = explain(barrier, outcome, valid_from, now);
     bool has_written = false;
@@ -182,13 +183,13 @@ static void settle_batch(struct arl_engine *engine, enum arl_outcome outcome, in
             confirm_refusals(barrier, token->queue, &verdict);
         if (!positive || counts(engine, token, valid_from)) {
             barrier->verdict.accepted |= positive && token->state != ARL_TOKEN_LEFT;
-            arl_command_answered(engine, request, ARL_ANSWERED, token->deferred_reply, now);
+            arl_command_answered(engine, request, ARL_EXECUTED, token->deferred_reply, now);
         } else {
             barrier->verdict = verdict;
             arl_command_rejected(engine, token, &verdict, now);
         }
     }
-    adapt_wait_timeout(engine, replies.term_ms >= 0, has_written);
+    adapt_replica_timeout(engine, replies.term_ms >= 0, has_written);
 }
 
 void arl_barrier_answered(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
@@ -196,12 +197,12 @@ void arl_barrier_answered(struct arl_engine *engine, struct arl_request *request
 {
     struct arl_barrier *barrier = &engine->barrier;
     barrier->verdict = (struct arl_verdict){0};
-    if (outcome == ARL_STALE || outcome == ARL_ELSEWHERE)
+    if (outcome == ARL_STALE_CONNECTION || outcome == ARL_WRONG_NODE)
         arl_engine_reset(engine);
     if (request == &barrier->wait) {
         barrier->wait_outcome = outcome;
         barrier->wait_took = now - request->sent_at;
-        barrier->acknowledged = outcome == ARL_ANSWERED ? value : 0;
+        barrier->acknowledged = outcome == ARL_EXECUTED ? value : 0;
     } else if (outcome == ARL_NO_SCRIPT) {
         arl_outbox_unknown_script(&engine->outbox, request);
         barrier->stage = ARL_BARRIER_TERM_DUE;

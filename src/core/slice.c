@@ -8,7 +8,7 @@
 #define OPENING_SHORTEST (4 * ARL_MS)
 #define OPENING_LONGEST (100 * ARL_MS)
 #define OPENING_SHARE 25 /* the gaps take one part in this many of the time */
-/* Expected overrun of a gap: ARL_EARLY, and the resolution of the loop's timers. It counts toward the share
+/* Expected overrun of a gap: ARL_TIMER_SLACK, and the resolution of the loop's timers. It counts toward the share
  * unless local tasks are waiting. */
 #define OPENING_OVERRUN (3 * ARL_MS)
 /* Tasks that a slice is assumed to serve, until one has been measured. */

@@ -34,7 +34,7 @@ void arl_submission_sent(struct arl_engine *engine, struct arl_request *request,
     arl_outbox_sent(&engine->outbox, request, submission->script.length, now);
     *out = (struct arl_command){.verb = ARL_SCRIPT,
                                 .request = request->number,
-                                .whole = request->whole,
+                                .with_text = request->with_text,
                                 .key = "",
                                 .script = &submission->script,
                                 .sent_at = now};
@@ -44,25 +44,25 @@ void arl_submission_answered(struct arl_engine *engine, struct arl_request *requ
                              arl_ns now)
 {
     struct arl_submission *submission = ARL_OF(request, struct arl_submission, request);
-    if (outcome == ARL_STALE)
+    if (outcome == ARL_STALE_CONNECTION)
         arl_engine_reset(engine);
     if (outcome == ARL_NO_SCRIPT)
         arl_outbox_unknown_script(&engine->outbox, request);
-    if (outcome == ARL_ANSWERED && engine->status.waiting == 0) /* as after a release */
+    if (outcome == ARL_EXECUTED && engine->status.waiting == 0) /* as after a release */
         engine->away = false;
     if (outcome == ARL_NO_SCRIPT) /* ahead of the scripts that are not written yet */
         arl_outbox_add_as(&engine->outbox, request, ARL_SCRIPT, ARL_CLASS_EXTENSION, now);
-    else if (outcome == ARL_ANSWERED)
+    else if (outcome == ARL_EXECUTED)
         end(engine, submission, ARL_DONE);
     else
-        end(engine, submission, outcome == ARL_ELSEWHERE ? ARL_MOVED : ARL_SERVER_ERROR);
+        end(engine, submission, outcome == ARL_WRONG_NODE ? ARL_MOVED : ARL_SERVER_ERROR);
 }
 
 void arl_submissions_cut(struct arl_engine *engine)
 {
     ARL_EACH (struct arl_submission, submission, &engine->submissions) {
         if (submission->request.state == ARL_UNANSWERED)
-            end(engine, submission, engine->timed_out ? ARL_NO_ANSWER : ARL_CUT);
+            end(engine, submission, engine->timed_out ? ARL_REPLY_TIMEOUT : ARL_DISCONNECTED);
     }
 }
 

@@ -83,7 +83,8 @@ int hold_check_loop(struct hold *hold)
     return -1;
 }
 
-PyObject *hold_encode_key(const struct hold *hold, const struct session *s, struct arl_want *want)
+PyObject *hold_encode_key(const struct hold *hold, const struct session *s,
+                          struct arl_acquire_options *options)
 {
     PyObject *key = hold->server_key;
     bool utf8 = s->encode == NULL || s->encode == Py_None;
@@ -91,15 +92,15 @@ PyObject *hold_encode_key(const struct hold *hold, const struct session *s, stru
     PyObject *encoded;
 
     if (utf8 && PyUnicode_IS_ASCII(key)) {
-        want->key = PyUnicode_DATA(key);
-        want->key_length = (size_t)PyUnicode_GET_LENGTH(key);
+        options->key = PyUnicode_DATA(key);
+        options->key_length = (size_t)PyUnicode_GET_LENGTH(key);
         return Py_NewRef(key);
     }
     encoded = utf8 ? PyUnicode_AsEncodedString(key, "utf-8", "surrogateescape")
                    : PyObject_CallOneArg(s->encode, key);
-    if (encoded != NULL && PyBytes_AsStringAndSize(encoded, (char **)&want->key, &length) < 0)
+    if (encoded != NULL && PyBytes_AsStringAndSize(encoded, (char **)&options->key, &length) < 0)
         Py_CLEAR(encoded);
-    want->key_length = (size_t)length;
+    options->key_length = (size_t)length;
     return encoded;
 }
 

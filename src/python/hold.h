@@ -29,7 +29,8 @@ int hold_check_loop(struct hold *hold);
 
 /* Points want->key at the key's bytes. Returns a new reference to the object that owns them, or NULL with an
  * exception. */
-PyObject *hold_encode_key(const struct hold *hold, const struct session *s, struct arl_want *want);
+PyObject *hold_encode_key(const struct hold *hold, const struct session *s,
+                          struct arl_acquire_options *options);
 
 /* Starts the release of a key that a lapsed timed hold has left to expire: at most once, and never in a
  * forked child. With `later`, the release starts in the loop's next iteration, and any thread may call this.

@@ -31,27 +31,27 @@ static int options_init(PyObject *self, PyObject *args, PyObject *kwargs)
                                      &options->prefix_length))
         return -1;
     options->shared = shared;
-    options->want = (struct arl_want){
+    options->acquire = (struct arl_acquire_options){
         .ttl = ns_of(ttl),
-        .sleep_low = ns_of(min_sleep),
-        .sleep_high = ns_of(max_sleep),
+        .min_sleep = ns_of(min_sleep),
+        .max_sleep = ns_of(max_sleep),
         .stall_limit = ns_of(stall_limit),
-        .tries = attempts,
+        .attempts = attempts,
         .renewed = renewed,
         .yield_to_pollers = yields,
     };
-    return options_read_wait(wait, &options->want.limit, &options->want.patience);
+    return options_read_wait(wait, &options->acquire.limit, &options->acquire.wait_timeout);
 }
 
 static PyMemberDef options_members[] = {
-    {"renewed", T_BOOL, offsetof(struct options, want.renewed), READONLY, NULL},
+    {"renewed", T_BOOL, offsetof(struct options, acquire.renewed), READONLY, NULL},
     {"shared", T_BOOL, offsetof(struct options, shared), READONLY, NULL},
     {NULL, 0, 0, 0, NULL},
 };
 
 static PyObject *options_get_ttl(PyObject *self, void *Py_UNUSED(closure))
 {
-    return PyFloat_FromDouble(seconds_of(((struct options *)self)->want.ttl));
+    return PyFloat_FromDouble(seconds_of(((struct options *)self)->acquire.ttl));
 }
 
 static PyGetSetDef options_getset[] = {

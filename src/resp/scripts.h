@@ -18,7 +18,7 @@ enum resp_word {
     WORD_KEY,
     WORD_QUEUE,
     WORD_VALUE,
-    WORD_LISTENER,
+    WORD_CHANNEL,
     WORD_REPLICAS,
     WORD_TERM_KEY,
     WORD_TTL

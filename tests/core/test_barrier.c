@@ -7,7 +7,7 @@
 #define HOUR_MS 3600000
 
 static struct world world;
-static struct arl_want want;
+static struct arl_acquire_options want;
 
 static void open_world(uint64_t listener, uint32_t replicas)
 {
@@ -87,7 +87,7 @@ static void a_refusal_means_busy_only_if_a_grant_would_count(void **state)
     };
     for (size_t i = 0; i < sizeof(rows) / sizeof(*rows); i++) {
         open_world(POLLING, 1);
-        want.limit = ARL_ONCE;
+        want.limit = ARL_LIMIT_NONBLOCKING;
         struct arl_handle *a = world_acquire(&world, &want, "A");
         answer(0, rows[i].acknowledged, rows[i].term_ms);
         assert_int_equal(arl_verdict(world.engine)->rejection, rows[i].rejection);
@@ -102,8 +102,8 @@ static void a_queued_waiter_asks_again_before_it_blames_the_grace_period(void **
     (void)state;
     for (int over = 0; over < 2; over++) {
         open_world(LISTENER, 1);
-        want.limit = ARL_PATIENCE;
-        want.patience = 2 * ARL_SECOND;
+        want.limit = ARL_LIMIT_TIMEOUT;
+        want.wait_timeout = 2 * ARL_SECOND;
         world_acquire(&world, &want, "A");
         answer(0, 1, 0);
         answer(5000, 1, 0);
@@ -136,7 +136,7 @@ static arl_ns answer_slowly(int64_t value, int ms, int64_t acknowledged, int64_t
     world_answer(&world, acknowledged);
     world_answer(&world, term_ms);
     world.length = 0;
-    return arl_wait_timeout(world.engine) / ARL_MS;
+    return arl_replica_timeout(world.engine) / ARL_MS;
 }
 
 static void the_timeout_of_wait_follows_slow_replicas(void **state)
@@ -203,7 +203,7 @@ static void a_rejected_grant_names_its_cause(void **state)
     };
     for (size_t i = 0; i < sizeof(rows) / sizeof(*rows); i++) {
         open_world(POLLING, 2);
-        want.limit = ARL_ONCE;
+        want.limit = ARL_LIMIT_NONBLOCKING;
         struct arl_handle *a = world_acquire(&world, &want, "A");
         answer(1, rows[i].acknowledged, rows[i].term_ms);
         const struct arl_verdict *verdict = arl_verdict(world.engine);
@@ -234,7 +234,7 @@ static void a_grant_written_in_the_grace_period_is_repeated(void **state)
 {
     (void)state;
     open_world(POLLING, 1);
-    want.limit = ARL_ONCE;
+    want.limit = ARL_LIMIT_NONBLOCKING;
     world_acquire(&world, &want, "A");
     world_run(&world, 400);
     answer(1, 1, 10300);
@@ -371,12 +371,12 @@ static void the_standby_needs_a_barrier(void **state)
     assert_int_equal(command.verb, ARL_CHECK);
     assert_int_equal(command.ttl, ARL_MS);
     world.now += ARL_MS;
-    arl_renewed(world.engine, &command, ARL_ANSWERED, HOUR_MS, NULL, world.now);
+    arl_renewed(world.engine, &command, ARL_EXECUTED, HOUR_MS, NULL, world.now);
     for (size_t i = 0; i < sizeof(rejected) / sizeof(*rejected); i++)
-        arl_renewed(world.engine, &command, ARL_ANSWERED, HOUR_MS, &rejected[i], world.now);
+        arl_renewed(world.engine, &command, ARL_EXECUTED, HOUR_MS, &rejected[i], world.now);
     assert_int_equal(remaining_ms(a), 4897);
     assert_int_equal(arl_overdue(world.engine, world.now, NULL), world.now + 50 * ARL_MS);
-    arl_renewed(world.engine, &command, ARL_ANSWERED, HOUR_MS, &good, world.now);
+    arl_renewed(world.engine, &command, ARL_EXECUTED, HOUR_MS, &good, world.now);
     assert_int_equal(remaining_ms(a), 9897);
     world_close(&world);
 }
@@ -389,7 +389,7 @@ static void a_redirected_grant_is_released(void **state)
     world_acquire(&world, &want, "A");
     world_expect(&world, "0 TRY t1 10000; 0 TERM 0 whole");
     arl_redirect(world.engine, &command, world.now);
-    assert_int_equal(arl_reply(world.engine, command.request, ARL_ANSWERED, 1, world.now), 0);
+    assert_int_equal(arl_reply(world.engine, command.request, ARL_EXECUTED, 1, world.now), 0);
     world_answer(&world, OLD_TERM);
     world_expect(&world, "0 RELEASE t1 10000 whole");
     world_close(&world);
@@ -417,7 +417,7 @@ static void a_refused_wait_ends_an_unlimited_waiter(void **state)
     world_acquire(&world, &want, "A");
     world_expect(&world, "0 TRY t1 10000; 0 WAIT 1; 0 TERM 1 whole");
     world_answer(&world, 1);
-    world_error(&world, ARL_LASTS);
+    world_error(&world, ARL_PERMANENT_ERROR);
     world_answer(&world, OLD_TERM);
     assert_int_equal(arl_verdict(world.engine)->rejection, ARL_WAIT_FAILED);
     world_expect(&world, "0 A server error; 0 RELEASE t1 10000 whole");
@@ -430,7 +430,7 @@ static void a_disconnect_leaves_a_deferred_grant(void **state)
     open_world(POLLING, 1);
     world_acquire(&world, &want, "A");
     world_answer(&world, 1);
-    world_error(&world, ARL_STALE);
+    world_error(&world, ARL_STALE_CONNECTION);
     world_expect(&world, "0 TRY t1 10000; 0 WAIT 1; 0 TERM 1 whole; 0 reset");
     arl_connected(world.engine, POLLING, world.now);
     world_expect(&world, "0 RELEASE t1 10000 whole");
@@ -441,8 +441,8 @@ static void a_timeout_during_wait_names_the_replicas(void **state)
 {
     (void)state;
     open_world(POLLING, 1);
-    want.limit = ARL_PATIENCE;
-    want.patience = 300 * ARL_MS;
+    want.limit = ARL_LIMIT_TIMEOUT;
+    want.wait_timeout = 300 * ARL_MS;
     world_acquire(&world, &want, "A");
     world_answer(&world, 1);
     world_run(&world, 400);

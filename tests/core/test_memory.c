@@ -9,7 +9,7 @@ static struct world world;
  * that works. */
 static void play(long allocations, uint64_t listener)
 {
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     struct arl_handle *handles[2] = {NULL, NULL};
     world_open(&world, listener);
     world.fail_after = allocations;
@@ -52,7 +52,7 @@ static void each_allocation_fails(void **state)
 static void waiters_are_told(void **state)
 {
     (void)state;
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     world_open(&world, POLLING);
     world.no_entropy = true;
     (void)world_acquire(&world, &want, "A");

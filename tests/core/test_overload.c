@@ -7,8 +7,10 @@ static struct world world;
 
 static void open_with_client(uint64_t listener, uint32_t retries)
 {
-    const struct arl_client client = {
-        .reply_timeout = ARL_SECOND, .dial = 1500 * ARL_MS, .backoff = 50 * ARL_MS, .retries = retries};
+    const struct arl_client client = {.reply_timeout = ARL_SECOND,
+                                      .connect_timeout = 1500 * ARL_MS,
+                                      .backoff = 50 * ARL_MS,
+                                      .retries = retries};
     world_open(&world, listener);
     arl_set_client(world.engine, &client);
 }
@@ -16,11 +18,11 @@ static void open_with_client(uint64_t listener, uint32_t retries)
 /* Starts `count` acquires of different keys, and empties the trace. */
 static void burst(int count, enum arl_limit limit)
 {
-    struct arl_want want = world_want();
+    struct arl_acquire_options want = world_want();
     char key[16];
     want.key = key;
     want.limit = limit;
-    want.patience = 100 * ARL_MS;
+    want.wait_timeout = 100 * ARL_MS;
     want.ttl = 3600 * ARL_SECOND;
     for (int i = 0; i < count; i++) {
         want.key_length = (size_t)snprintf(key, sizeof(key), "%d", i);
@@ -44,11 +46,11 @@ static size_t unanswered(void)
 static void renewal_overtakes_a_burst(void **state)
 {
     (void)state;
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     uint32_t request;
     world_open(&world, POLLING);
     (void)world_hold(&world, &want, "A");
-    burst(200, ARL_UNLIMITED);
+    burst(200, ARL_LIMIT_NONE);
     world_run(&world, 3400);
     assert_int_equal(unanswered(), 129);
     assert_int_equal(arl_awaited(world.engine, 128, &request), ARL_RENEW);
@@ -58,13 +60,13 @@ static void renewal_overtakes_a_burst(void **state)
 static void renewal_does_not_wait_for_an_unwritten_stay(void **state)
 {
     (void)state;
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     uint32_t request;
     world_open(&world, LISTENER);
     (void)world_acquire(&world, &want, "A");
     world_answer(&world, 0);
     world_answer(&world, 100);
-    burst(200, ARL_UNLIMITED);
+    burst(200, ARL_LIMIT_NONE);
     world_run(&world, 200);
     world_push(&world, 1);
     world_run(&world, 3200);
@@ -76,7 +78,7 @@ static void timeouts_count_from_the_latest_reply(void **state)
 {
     (void)state;
     open_with_client(POLLING, 0);
-    burst(3, ARL_ONCE);
+    burst(3, ARL_LIMIT_NONBLOCKING);
     for (int i = 0; i < 2; i++) {
         world_run(&world, 900);
         world_answer(&world, 1);
@@ -92,10 +94,10 @@ static void later_replies_do_not_hide_a_hung_command(void **state)
     (void)state;
     uint32_t request;
     open_with_client(POLLING, 0);
-    burst(2, ARL_UNLIMITED);
+    burst(2, ARL_LIMIT_NONE);
     world_run(&world, 900);
     (void)arl_awaited(world.engine, 1, &request);
-    assert_int_equal(arl_reply(world.engine, request, ARL_ANSWERED, 1, world.now), 0);
+    assert_int_equal(arl_reply(world.engine, request, ARL_EXECUTED, 1, world.now), 0);
     world_run(&world, 200);
     world_expect(&world, "900 B granted; 1002 reset");
     world_close(&world);
@@ -104,10 +106,10 @@ static void later_replies_do_not_hide_a_hung_command(void **state)
 static void other_traffic_does_not_prolong_a_redirected_attempt(void **state)
 {
     (void)state;
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     struct arl_command command;
     open_with_client(POLLING, 0);
-    burst(1, ARL_ONCE);
+    burst(1, ARL_LIMIT_NONBLOCKING);
     arl_redirect(world.engine, &command, world.now);
     world_run(&world, 900);
     (void)world_hold(&world, &want, "A");
@@ -120,9 +122,9 @@ static void failed_acquires_share_one_budget(void **state)
 {
     (void)state;
     world_open(&world, POLLING);
-    burst(100, ARL_UNLIMITED);
+    burst(100, ARL_LIMIT_NONE);
     for (int i = 0; i < 100; i++)
-        world_error(&world, ARL_UNSURE);
+        world_error(&world, ARL_OUTCOME_UNKNOWN);
     assert_int_equal(unanswered(), 8);
     world_run(&world, 1010);
     assert_int_equal(unanswered(), 13);
@@ -133,7 +135,7 @@ static void counted_tries_wait_one_and_a_half_timeouts(void **state)
 {
     (void)state;
     open_with_client(POLLING, 0);
-    burst(1, ARL_TRIES);
+    burst(1, ARL_LIMIT_RETRIES);
     world_run(&world, 1002);
     arl_disconnected(world.engine, world.now);
     world_run(&world, 2000);
@@ -145,11 +147,11 @@ static void counted_tries_wait_no_longer_for_a_first_connection(void **state)
 {
     (void)state;
     world_open(&world, POLLING);
-    arl_set_client(
-        world.engine,
-        &(struct arl_client){.reply_timeout = ARL_SECOND, .dial = 5 * ARL_SECOND, .backoff = 50 * ARL_MS});
+    arl_set_client(world.engine, &(struct arl_client){.reply_timeout = ARL_SECOND,
+                                                      .connect_timeout = 5 * ARL_SECOND,
+                                                      .backoff = 50 * ARL_MS});
     arl_disconnected(world.engine, world.now);
-    burst(1, ARL_TRIES);
+    burst(1, ARL_LIMIT_RETRIES);
     world_run(&world, 1000);
     arl_unreachable(world.engine, false, world.now - ARL_SECOND, world.now);
     world_run(&world, 5000);
@@ -161,10 +163,10 @@ static void counted_tries_wait_no_longer_for_a_first_connection(void **state)
 static void release_and_extension_outlast_the_clients_retries(void **state)
 {
     (void)state;
-    struct arl_want want = world_want();
+    struct arl_acquire_options want = world_want();
     want.ttl = 60 * ARL_SECOND;
-    want.patience = 100 * ARL_MS;
-    for (want.limit = ARL_PATIENCE; want.limit <= ARL_ONCE; want.limit++) {
+    want.wait_timeout = 100 * ARL_MS;
+    for (want.limit = ARL_LIMIT_TIMEOUT; want.limit <= ARL_LIMIT_NONBLOCKING; want.limit++) {
         for (int extends = 0; extends < 2; extends++) {
             open_with_client(POLLING, 5);
             struct arl_handle *a = world_hold(&world, &want, "A");
@@ -186,7 +188,7 @@ static void release_and_extension_outlast_the_clients_retries(void **state)
 static void deferred_release_is_sent_when_the_server_is_back(void **state)
 {
     (void)state;
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     world_open(&world, POLLING);
     struct arl_handle *a = world_hold(&world, &want, "A");
     assert_int_equal(arl_extend(world.engine, a, 3600 * ARL_SECOND, world.now), 0);
@@ -207,7 +209,7 @@ static void timed_waiter_behind_a_burst_gets_one_attempt(void **state)
 {
     (void)state;
     open_with_client(POLLING, 0);
-    burst(4, ARL_PATIENCE);
+    burst(4, ARL_LIMIT_TIMEOUT);
     for (int i = 0; i < 3; i++) {
         world_run(&world, 80);
         world_answer(&world, i < 2);
@@ -223,7 +225,7 @@ static void busy_loop_does_not_close_the_window(void **state)
 {
     (void)state;
     world_open(&world, POLLING);
-    burst(250, ARL_UNLIMITED);
+    burst(250, ARL_LIMIT_NONE);
     world_answer(&world, 1);
     world_run(&world, 200);
     for (int i = 1; i < 40; i++)
@@ -238,9 +240,9 @@ static void closing_writes_every_release(void **state)
     (void)state;
     for (int refused = 0; refused < 2; refused++) {
         world_open(&world, LISTENER);
-        burst(100, ARL_UNLIMITED);
+        burst(100, ARL_LIMIT_NONE);
         for (int i = 0; i < 100; i++)
-            refused ? world_error(&world, ARL_UNSURE) : world_answer(&world, 1);
+            refused ? world_error(&world, ARL_OUTCOME_UNKNOWN) : world_answer(&world, 1);
         arl_close(world.engine, world.now);
         assert_int_equal(unanswered(), 100);
         world_close(&world);
@@ -251,10 +253,10 @@ static void closing_writes_every_release(void **state)
 static void extension_waits_only_until_the_lease_needs_it(void **state)
 {
     (void)state;
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     world_open(&world, POLLING);
     struct arl_handle *a = world_hold(&world, &want, "A");
-    burst(200, ARL_UNLIMITED);
+    burst(200, ARL_LIMIT_NONE);
     assert_int_equal(arl_extend(world.engine, a, 60 * ARL_SECOND, world.now), 0);
     world_run(&world, 3400);
     world_expect(&world, "3233 RENEW t1 60000 whole");
@@ -264,11 +266,11 @@ static void extension_waits_only_until_the_lease_needs_it(void **state)
 static void release_behind_a_burst_is_not_deferred(void **state)
 {
     (void)state;
-    struct arl_want want = world_want();
+    struct arl_acquire_options want = world_want();
     want.ttl = 3600 * ARL_SECOND;
     world_open(&world, POLLING);
     struct arl_handle *a = world_hold(&world, &want, "A");
-    burst(3, ARL_UNLIMITED);
+    burst(3, ARL_LIMIT_NONE);
     assert_int_equal(arl_release(world.engine, a, world.now), 0);
     for (int i = 0; i < 4; i++) {
         world_run(&world, 4000);
@@ -283,9 +285,9 @@ static void newest_failure_is_retried_first(void **state)
 {
     (void)state;
     world_open(&world, POLLING);
-    burst(50, ARL_UNLIMITED);
+    burst(50, ARL_LIMIT_NONE);
     for (int i = 0; i < 50; i++)
-        world_error(&world, ARL_UNSURE);
+        world_error(&world, ARL_OUTCOME_UNKNOWN);
     while (unanswered() > 0)
         world_answer(&world, -1);
     world.length = 0;

@@ -20,7 +20,7 @@ static arl_ns silent_ms(void)
 /* Holds "k" for 10 s; its renewal is written at 4 s. */
 static void hold_and_renew(void)
 {
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     world_open(&world, POLLING);
     (void)world_hold(&world, &want, "A");
     tick_late(4000);
@@ -30,7 +30,7 @@ static void hold_and_renew(void)
 static void unread_time_is_no_silence(void **state)
 {
     (void)state;
-    struct arl_want want = world_want();
+    struct arl_acquire_options want = world_want();
     want.ttl = 60 * ARL_SECOND;
     world_open(&world, POLLING);
     (void)world_acquire(&world, &want, "A");
@@ -43,7 +43,7 @@ static void unread_time_is_no_silence(void **state)
 static void a_loop_that_is_always_late_notices_silence(void **state)
 {
     (void)state;
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     world_open(&world, POLLING);
     (void)world_acquire(&world, &want, "A");
     tick_late(6000);
@@ -56,10 +56,10 @@ static void a_loop_that_is_always_late_notices_silence(void **state)
 static void a_waiter_outlasts_its_unread_first_reply(void **state)
 {
     (void)state;
-    static const enum arl_limit limits[] = {ARL_PATIENCE, ARL_TRIES, ARL_ONCE};
-    struct arl_want want = world_want();
+    static const enum arl_limit limits[] = {ARL_LIMIT_TIMEOUT, ARL_LIMIT_RETRIES, ARL_LIMIT_NONBLOCKING};
+    struct arl_acquire_options want = world_want();
     want.ttl = 60 * ARL_SECOND;
-    want.patience = ARL_SECOND;
+    want.wait_timeout = ARL_SECOND;
     for (size_t i = 0; i < sizeof(limits) / sizeof(*limits); i++) {
         want.limit = limits[i];
         world_open(&world, POLLING);
@@ -74,13 +74,13 @@ static void a_waiter_outlasts_its_unread_first_reply(void **state)
 static void the_next_late_tick_ends_that_waiter(void **state)
 {
     (void)state;
-    struct arl_want want = world_want();
-    want.limit = ARL_PATIENCE;
-    want.patience = ARL_SECOND;
+    struct arl_acquire_options want = world_want();
+    want.limit = ARL_LIMIT_TIMEOUT;
+    want.wait_timeout = ARL_SECOND;
     world_open(&world, POLLING);
     (void)world_acquire(&world, &want, "A");
     tick_late(2000);
-    world.now += ARL_EARLY;
+    world.now += ARL_TIMER_SLACK;
     tick_late(2000);
     world_expect(&world, "0 TRY t1 10000; 4002 A no answer; 4002 RELEASE t1 10000 whole");
     world_close(&world);
@@ -102,7 +102,7 @@ static void a_late_tick_ends_a_lease_on_time(void **state)
 static void only_a_tick_times_out_a_renewal(void **state)
 {
     (void)state;
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     hold_and_renew();
     world.now += 4 * ARL_SECOND;
     (void)world_acquire(&world, &want, "B");
@@ -139,8 +139,8 @@ static void silence_counts_from_the_write_or_the_latest_reply(void **state)
 /* Acquires with a single attempt, changes the limit, and releases in an outage that lasts for 100 ms. */
 static void release_in_an_outage(enum arl_limit limit, const char *expected)
 {
-    struct arl_want want = world_want();
-    want.limit = ARL_ONCE;
+    struct arl_acquire_options want = world_want();
+    want.limit = ARL_LIMIT_NONBLOCKING;
     world_open(&world, POLLING);
     struct arl_handle *holder = world_hold(&world, &want, "A");
     arl_set_limit(holder, limit, ARL_SECOND);
@@ -157,19 +157,19 @@ static void release_in_an_outage(enum arl_limit limit, const char *expected)
 static void a_release_follows_the_new_limit(void **state)
 {
     (void)state;
-    release_in_an_outage(ARL_ONCE, "0 A unreachable; 100 RELEASE t1 10000 whole");
-    release_in_an_outage(ARL_PATIENCE, "100 RELEASE t1 10000 whole; 100 A done");
-    release_in_an_outage(ARL_UNLIMITED, "100 RELEASE t1 10000 whole; 100 A done");
+    release_in_an_outage(ARL_LIMIT_NONBLOCKING, "0 A unreachable; 100 RELEASE t1 10000 whole");
+    release_in_an_outage(ARL_LIMIT_TIMEOUT, "100 RELEASE t1 10000 whole; 100 A done");
+    release_in_an_outage(ARL_LIMIT_NONE, "100 RELEASE t1 10000 whole; 100 A done");
 }
 
 static void a_waiter_keeps_its_limit(void **state)
 {
     (void)state;
-    struct arl_want want = world_want();
-    want.limit = ARL_TRIES;
+    struct arl_acquire_options want = world_want();
+    want.limit = ARL_LIMIT_RETRIES;
     world_open(&world, POLLING);
     arl_disconnected(world.engine, world.now);
-    arl_set_limit(world_acquire(&world, &want, "A"), ARL_UNLIMITED, 0);
+    arl_set_limit(world_acquire(&world, &want, "A"), ARL_LIMIT_NONE, 0);
     arl_unreachable(world.engine, false, world.now, world.now);
     world_expect(&world, "0 A unreachable");
     world_close(&world);

@@ -47,7 +47,7 @@ static void each_text_is_sent_once_per_connection(void **state)
 static void releases_go_first_and_attempts_keep_their_place(void **state)
 {
     (void)state;
-    struct arl_want want = world_want();
+    struct arl_acquire_options want = world_want();
     world_open(&world, POLLING);
     struct arl_handle *holder = world_hold(&world, &want, "A");
     submit(0, "a");
@@ -62,7 +62,7 @@ static void releases_go_first_and_attempts_keep_their_place(void **state)
 static void a_large_script_fills_the_window_but_not_for_renewals(void **state)
 {
     (void)state;
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     world_open(&world, POLLING);
     (void)world_hold(&world, &want, "A");
     assert_int_equal(submit_sized(0, "a", 30000), 0);
@@ -96,11 +96,11 @@ static void an_error_ends_the_script(void **state)
         enum arl_outcome outcome;
         const char *trace;
     } rows[] = {
-        {ARL_ELSEWHERE, "0 a moved"},
-        {ARL_PASSES, "0 a server error"},
-        {ARL_LASTS, "0 a server error"},
-        {ARL_UNSURE, "0 a server error"},
-        {ARL_STALE, "0 reset; 0 a server error"},
+        {ARL_WRONG_NODE, "0 a moved"},
+        {ARL_TRANSIENT_ERROR, "0 a server error"},
+        {ARL_PERMANENT_ERROR, "0 a server error"},
+        {ARL_OUTCOME_UNKNOWN, "0 a server error"},
+        {ARL_STALE_CONNECTION, "0 reset; 0 a server error"},
         {ARL_NO_SCRIPT, "0 a server error"}, /* it had the text */
     };
     for (size_t i = 0; i < sizeof(rows) / sizeof(*rows); i++) {
@@ -185,7 +185,7 @@ static void a_closed_engine_sends_scripts(void **state)
 static void a_script_needs_no_barrier_but_waits_for_one(void **state)
 {
     (void)state;
-    const struct arl_want want = world_want();
+    const struct arl_acquire_options want = world_want();
     world_open(&world, POLLING);
     arl_protect(world.engine, 1, 10 * ARL_SECOND);
     submit(0, "a");

@@ -4,7 +4,7 @@
 #include "world.h"
 
 static struct world world;
-static struct arl_want want;
+static struct arl_acquire_options want;
 
 /* Opens the world, in which A holds a timed lock. */
 static struct arl_handle *hold(uint64_t listener, int seconds)
@@ -150,7 +150,7 @@ static void single_attempts_share_a_check_written_after_them(void **state)
 {
     (void)state;
     hold(POLLING, 10);
-    want.limit = ARL_ONCE;
+    want.limit = ARL_LIMIT_NONBLOCKING;
     world_acquire(&world, &want, "B");
     world_acquire(&world, &want, "C");
     world_run(&world, 10);
@@ -166,8 +166,8 @@ static void a_last_attempt_has_a_time_limit(void **state)
 {
     (void)state;
     hold(POLLING, 10);
-    want.limit = ARL_PATIENCE;
-    want.patience = 500 * ARL_MS;
+    want.limit = ARL_LIMIT_TIMEOUT;
+    want.wait_timeout = 500 * ARL_MS;
     world_acquire(&world, &want, "B");
     world_run(&world, 410);
     world_answer(&world, 9590);
@@ -186,7 +186,7 @@ static void a_poll_after_a_last_attempt_begins_with_a_try(void **state)
     world_acquire(&world, &want, "A");
     world_answer(&world, 0);
     world_answer(&world, -1);
-    want.limit = ARL_ONCE;
+    want.limit = ARL_LIMIT_NONBLOCKING;
     world_acquire(&world, &want, "B");
     world_answer(&world, 0);
     world_expect(&world,
@@ -243,7 +243,7 @@ static void the_lease_decides_a_single_attempt_if_the_server_is_silent(void **st
 {
     (void)state;
     hold(POLLING, 60);
-    want.limit = ARL_ONCE;
+    want.limit = ARL_LIMIT_NONBLOCKING;
     world_acquire(&world, &want, "B");
     world_run(&world, 100);
     world_acquire(&world, &want, "C");
@@ -256,7 +256,7 @@ static void a_single_attempt_gets_a_freed_key_over_a_slow_link(void **state)
 {
     (void)state;
     hold(POLLING, 60);
-    want.limit = ARL_ONCE;
+    want.limit = ARL_LIMIT_NONBLOCKING;
     struct arl_handle *b = world_acquire(&world, &want, "B");
     world_run(&world, 700);
     world_answer(&world, -1);

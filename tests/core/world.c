@@ -32,7 +32,7 @@ void world_open(struct world *world, uint64_t listener)
 {
     const struct arl_settings settings = {.alloc = take,
                                           .release = give,
-                                          .draw = draw,
+                                          .random_bytes = draw,
                                           .ctx = world,
                                           .seed = 1,
                                           .reply_timeout = 5 * ARL_SECOND};
@@ -61,17 +61,17 @@ void world_close(struct world *world)
     assert_int_equal(world->blocks, 0);
 }
 
-struct arl_want world_want(void)
+struct arl_acquire_options world_want(void)
 {
-    return (struct arl_want){.key = "k",
-                             .key_length = 1,
-                             .ttl = 10 * ARL_SECOND,
-                             .renewed = true,
-                             .limit = ARL_UNLIMITED,
-                             .tries = 3,
-                             .sleep_low = 100 * ARL_MS,
-                             .sleep_high = 100 * ARL_MS,
-                             .stall_limit = 60 * ARL_SECOND};
+    return (struct arl_acquire_options){.key = "k",
+                                        .key_length = 1,
+                                        .ttl = 10 * ARL_SECOND,
+                                        .renewed = true,
+                                        .limit = ARL_LIMIT_NONE,
+                                        .attempts = 3,
+                                        .min_sleep = 100 * ARL_MS,
+                                        .max_sleep = 100 * ARL_MS,
+                                        .stall_limit = 60 * ARL_SECOND};
 }
 
 /* ---- the trace ---- */
@@ -96,17 +96,17 @@ static void note_command(struct world *world, const struct arl_command *command)
                                         "LEAVE", "CHECK", "WAIT",    "TERM"};
     if (arl_is_barrier(command->verb)) {
         note(world, "%s %u%s", verbs[command->verb], (unsigned)command->replicas,
-             command->whole ? " whole" : "");
+             command->with_text ? " whole" : "");
         return;
     }
     if (command->verb == ARL_SCRIPT) {
         note(world, "SCRIPT %d %.1s%s", command->script->number, command->script->body,
-             command->whole ? " whole" : "");
+             command->with_text ? " whole" : "");
         return;
     }
     memcpy(world->written[command->token[0]], command->token, ARL_TOKEN_SIZE);
     note(world, "%s t%d %lld%s", verbs[command->verb], command->token[0], (long long)(command->ttl / ARL_MS),
-         command->whole ? " whole" : "");
+         command->with_text ? " whole" : "");
 }
 
 static void note_event(struct world *world, const struct arl_event *event)
@@ -148,7 +148,8 @@ void world_expect(struct world *world, const char *expected)
 
 /* ---- inputs ---- */
 
-struct arl_handle *world_acquire(struct world *world, const struct arl_want *want, const char *owner)
+struct arl_handle *world_acquire(struct world *world, const struct arl_acquire_options *want,
+                                 const char *owner)
 {
     struct arl_handle *handle = NULL;
     size_t i = 0;
@@ -169,7 +170,7 @@ static void answer(struct world *world, enum arl_outcome outcome, int64_t value)
 
 void world_answer(struct world *world, int64_t value)
 {
-    answer(world, ARL_ANSWERED, value);
+    answer(world, ARL_EXECUTED, value);
 }
 
 void world_error(struct world *world, enum arl_outcome outcome)
@@ -177,7 +178,7 @@ void world_error(struct world *world, enum arl_outcome outcome)
     answer(world, outcome, 0);
 }
 
-struct arl_handle *world_hold(struct world *world, const struct arl_want *want, const char *owner)
+struct arl_handle *world_hold(struct world *world, const struct arl_acquire_options *want, const char *owner)
 {
     struct arl_handle *handle = world_acquire(world, want, owner);
     world_answer(world, 1);

@@ -37,14 +37,15 @@ void world_open(struct world *world, uint64_t listener);
 void world_close(struct world *world);
 
 /* What an acquire with a lease of 10 s wants that is renewed, without a limit. */
-struct arl_want world_want(void);
+struct arl_acquire_options world_want(void);
 
-struct arl_handle *world_acquire(struct world *world, const struct arl_want *want, const char *owner);
+struct arl_handle *world_acquire(struct world *world, const struct arl_acquire_options *want,
+                                 const char *owner);
 
 void world_drop(struct world *world, struct arl_handle *handle);
 
 /* A handle that holds "k" by its TRY; nothing of that is in the trace. */
-struct arl_handle *world_hold(struct world *world, const struct arl_want *want, const char *owner);
+struct arl_handle *world_hold(struct world *world, const struct arl_acquire_options *want, const char *owner);
 
 /* The oldest unanswered command is answered. */
 void world_answer(struct world *world, int64_t value);

@@ -74,16 +74,16 @@ static void acquire(struct owner *owner, struct fuzz_input *input, struct arl_ha
 {
     static const arl_ns ttls[] = {1, ARL_MS, 300 * ARL_MS, 10 * ARL_SECOND, 3600 * ARL_SECOND, ARL_NEVER / 4};
     unsigned flags = fuzz_byte(input);
-    const struct arl_want want = {.key = &"key"[flags % 3],
-                                  .key_length = 1,
-                                  .ttl = ttls[fuzz_below(input, 6)],
-                                  .renewed = flags & 4,
-                                  .yield_to_pollers = flags & 8,
-                                  .limit = (enum arl_limit)(flags >> 4 & 3),
-                                  .patience = 1 + fuzz_byte(input) * 10 * ARL_MS,
-                                  .tries = (int64_t)fuzz_byte(input) - 2,
-                                  .sleep_high = ARL_MS,
-                                  .stall_limit = ttls[fuzz_below(input, 6)]};
+    const struct arl_acquire_options want = {.key = &"key"[flags % 3],
+                                             .key_length = 1,
+                                             .ttl = ttls[fuzz_below(input, 6)],
+                                             .renewed = flags & 4,
+                                             .yield_to_pollers = flags & 8,
+                                             .limit = (enum arl_limit)(flags >> 4 & 3),
+                                             .wait_timeout = 1 + fuzz_byte(input) * 10 * ARL_MS,
+                                             .attempts = (int64_t)fuzz_byte(input) - 2,
+                                             .max_sleep = ARL_MS,
+                                             .stall_limit = ttls[fuzz_below(input, 6)]};
     if (arl_acquire(owner->engine, &want, owner, owner->now, handle) != 0)
         *handle = NULL;
 }
@@ -169,7 +169,7 @@ static void answer(struct owner *owner, struct fuzz_input *input)
         return;
     size_t place = fuzz_byte(input) % (owner->in_order ? 1 : owner->count);
     unsigned lot = fuzz_byte(input);
-    enum arl_outcome outcome = lot < 180 ? ARL_ANSWERED : (enum arl_outcome)(lot % 7);
+    enum arl_outcome outcome = lot < 180 ? ARL_EXECUTED : (enum arl_outcome)(lot % 7);
     FUZZ_CHECK(arl_reply(owner->engine, owner->unanswered[place], outcome,
                          values[owner->verbs[place]][lot % 4], owner->now) == 0);
     owner->count--;
@@ -263,7 +263,7 @@ static void run(const uint8_t *data, size_t size, bool protect)
     struct owner owner = {.now = ARL_SECOND, .in_order = protect};
     const struct arl_settings settings = {.alloc = fuzz_alloc,
                                           .release = fuzz_release,
-                                          .draw = draw,
+                                          .random_bytes = draw,
                                           .ctx = &owner.memory,
                                           .seed = fuzz_byte(&input),
                                           .reply_timeout = ARL_SECOND,

@@ -84,7 +84,7 @@ void coverage_executed(struct sim *sim, const struct host *host, const struct co
 {
     bool replaced = host != sim->replication.primary;
     int verb = message->command.verb;
-    if (answer->outcome != ARL_ANSWERED) {
+    if (answer->outcome != ARL_EXECUTED) {
         sim->seen[SEEN_TERM_NO_SCRIPT] |= verb == ARL_TERM;
     } else if (verb == ARL_WAIT) {
         sim->seen[SEEN_SHORT_WAIT] |= answer->value < sim->plan.replicas;

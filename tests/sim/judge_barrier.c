@@ -86,7 +86,7 @@ void judge_barrier_replied(struct sim *sim, struct process *process, const struc
     struct barrier_record *record = &process->barrier;
     struct key_attempt *attempt = &record->attempts[message->command.key];
     const struct server_answer *answer = &message->answer;
-    bool answered = answer->outcome == ARL_ANSWERED;
+    bool answered = answer->outcome == ARL_EXECUTED;
     int verb = message->command.verb;
     if (verb == ARL_WAIT) {
         record->wait_took = process_now(process) - record->wait_sent_at;
@@ -113,9 +113,9 @@ static bool skipped_last_attempt(const struct sim *sim, const struct task *task)
 {
     const struct process *process = task->process;
     arl_ns written_at = process->barrier.attempts[task->key].written_at;
-    return task->want.limit == ARL_PATIENCE && process->silence.unanswered == 0 &&
+    return task->want.limit == ARL_LIMIT_TIMEOUT && process->silence.unanswered == 0 &&
            process->flush.place == 0 && judge_is_undisturbed(sim, process, written_at) &&
-           written_at < task->asked_at + task->want.patience / 100 * 98 - RECENT_REFUSAL;
+           written_at < task->asked_at + task->want.wait_timeout / 100 * 98 - RECENT_REFUSAL;
 }
 
 void judge_barrier_event(struct sim *sim, const struct task *task, const struct arl_event *event)
@@ -123,7 +123,7 @@ void judge_barrier_event(struct sim *sim, const struct task *task, const struct 
     const struct key_attempt *attempt = &task->process->barrier.attempts[task->key];
     if (!plan_protects(&sim->plan) || task->stage != STAGE_WAITING || attempt->refusal != REFUSAL_UNCONFIRMED)
         return;
-    bool may_ask = task->want.limit != ARL_TRIES || task->want.tries > 0;
+    bool may_ask = task->want.limit != ARL_LIMIT_RETRIES || task->want.attempts > 0;
     if (event->cause == ARL_GAVE_UP && may_ask)
         sim_blame(sim, JUDGE_BELIEF,
                   "p%d.%d: k%d is reported as busy during a grace period or without replicas",

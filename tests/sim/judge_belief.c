@@ -115,7 +115,7 @@ void judge_settled(struct sim *sim, struct process *process)
 void judge_renewed(struct sim *sim, const struct process *process, const struct message *message)
 {
     const struct server_answer *answer = &message->answer;
-    if (answer->outcome == ARL_ANSWERED && answer->value <= 0 &&
+    if (answer->outcome == ARL_EXECUTED && answer->value <= 0 &&
         judge_believer(sim, message->command.token) != NULL)
         sim_blame(sim, JUDGE_BELIEF, "p%d: believes in token %u, but was told that k%d is not its own",
                   process->index, message->command.token, message->command.key);
@@ -133,10 +133,10 @@ void judge_remaining(struct sim *sim, const struct task *task, arl_ns left, arl_
 static bool is_too_late(const struct sim *sim, const struct task *task)
 {
     arl_ns most = sim->plan.reply_timeout * 11 / 10 + sim->plan.dial_timeout + 2 * sim->plan.delay;
-    return task->process->core == &core_today && task->want.limit == ARL_ONCE &&
+    return task->process->core == &core_today && task->want.limit == ARL_LIMIT_NONBLOCKING &&
            process_still_until(task->process) < task->asked_at &&
            sim->now - arl_ns_max(task->asked_at, task->process->replied_at) >
-               (most + 2 * ARL_EARLY) * 102 / 100;
+               (most + 2 * ARL_TIMER_SLACK) * 102 / 100;
 }
 
 /* A waiter ends for what has failed since it came: at once where no waiting can cure that, else when its own time is up. */
@@ -149,23 +149,23 @@ static bool may_end(const struct sim *sim, const struct task *task, enum arl_cau
     if (cause == ARL_SERVER_ERROR && judge_is_unconfirmed(sim, task) && may_end(sim, task, ARL_GAVE_UP))
         return true;
     if (cause == ARL_UNREPLICATED)
-        cause = ARL_NO_ANSWER;
-    if (cause == ARL_NO_ANSWER)
+        cause = ARL_REPLY_TIMEOUT;
+    if (cause == ARL_REPLY_TIMEOUT)
         waited -= judge_silence_unread(process);
     bool away = cause == ARL_UNREACHABLE || cause == ARL_SERVER_ERROR || cause == ARL_MOVED;
     arl_ns for_good = cause == ARL_UNREACHABLE ? process->final_since : process->refused_at;
     if (away && (for_good >= task->asked_at || process->core->oldest))
         return true;
     switch (task->want.limit) {
-    case ARL_UNLIMITED:
+    case ARL_LIMIT_NONE:
         return false;
-    case ARL_PATIENCE:
-        return waited >= task->want.patience;
-    case ARL_TRIES:
-        if (cause == ARL_NO_ANSWER) /* also while it reconnects after a timeout */
+    case ARL_LIMIT_TIMEOUT:
+        return waited >= task->want.wait_timeout;
+    case ARL_LIMIT_RETRIES:
+        if (cause == ARL_REPLY_TIMEOUT) /* also while it reconnects after a timeout */
             return waited >= arl_ns_min(sim->plan.reply_timeout, sim->plan.dial_timeout + sim->plan.patience);
         return waited >= (away ? sim->plan.patience : 0);
-    case ARL_ONCE:
+    case ARL_LIMIT_NONBLOCKING:
         return !is_too_late(sim, task);
     }
     return false;
@@ -188,7 +188,7 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
     if (lost != (task->stage == STAGE_HELD) && event->cause != ARL_CLOSED)
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %d in stage %d", process, task->index,
                   (int)event->cause, (int)task->stage);
-    if (reason != (event->reason != 0) || (event->reason == ARL_LIMIT && task->want.renewed))
+    if (reason != (event->reason != 0) || (event->reason == ARL_TTL_ELAPSED && task->want.renewed))
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: cause %d with reason %d", process, task->index,
                   (int)event->cause, (int)event->reason);
     if (lost && sim->plan.safe && event->reason >= ARL_DELETED &&

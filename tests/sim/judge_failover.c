@@ -49,7 +49,7 @@ static void judge_lease(struct sim *sim, const struct task *task, uint32_t token
 void judge_host(struct sim *sim, const struct host *host, const struct server_command *command,
                 const struct server_answer *answer)
 {
-    if (answer->outcome == ARL_ANSWERED && net_is_positive(command->verb, answer->value))
+    if (answer->outcome == ARL_EXECUTED && net_is_positive(command->verb, answer->value))
         ledger_token(&sim->ledger, command->token)->after_grace |= sim->now >= grace_ends_at(sim, host);
 }
 

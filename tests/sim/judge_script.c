@@ -92,9 +92,9 @@ void judge_script_replied(struct script *script, enum arl_outcome outcome)
     if (outcome == ARL_NO_SCRIPT)
         script->stage = SCRIPT_UNKNOWN;
     else
-        decide(script, outcome == ARL_ANSWERED    ? ARL_DONE
-                       : outcome == ARL_ELSEWHERE ? ARL_MOVED
-                                                  : ARL_SERVER_ERROR);
+        decide(script, outcome == ARL_EXECUTED     ? ARL_DONE
+                       : outcome == ARL_WRONG_NODE ? ARL_MOVED
+                                                   : ARL_SERVER_ERROR);
 }
 
 void judge_scripts_cut(struct sim *sim, struct process *process, bool timed_out)
@@ -102,7 +102,7 @@ void judge_scripts_cut(struct sim *sim, struct process *process, bool timed_out)
     process->order = (struct write_order){0};
     for (struct script *script = NULL; (script = next_open(sim, process, script)) != NULL;) {
         if (script->stage == SCRIPT_UNANSWERED)
-            decide(script, timed_out ? ARL_NO_ANSWER : ARL_CUT);
+            decide(script, timed_out ? ARL_REPLY_TIMEOUT : ARL_DISCONNECTED);
     }
 }
 

@@ -47,7 +47,8 @@ void judge_silence_replied(struct process *process, const struct message *messag
 {
     struct silence *silence = &process->silence;
     enum arl_outcome outcome = message->answer.outcome;
-    silence->unusable = outcome == ARL_STALE || (outcome == ARL_ELSEWHERE && net_is_barrier(message));
+    silence->unusable =
+        outcome == ARL_STALE_CONNECTION || (outcome == ARL_WRONG_NODE && net_is_barrier(message));
     silence->redirected += redirects - message->redirected;
     if (message->request == silence->renewal.request)
         silence->renewal.request = 0;
@@ -134,7 +135,7 @@ void judge_silence_drained(struct sim *sim, struct process *process, const struc
     if (silence->must_time_out)
         sim_blame(sim, JUDGE_LIVENESS, "p%d: keeps a silent connection", process->index);
     if (silence->unanswered > 0 &&
-        out->tick_at > silence->since + reply_timeout(sim, silence) + silence->unread + ARL_EARLY)
+        out->tick_at > silence->since + reply_timeout(sim, silence) + silence->unread + ARL_TIMER_SLACK)
         sim_blame(sim, JUDGE_LIVENESS, "p%d: wants no tick at its reply timeout", process->index);
     judge_silent_for(sim, process, out->to_write);
     bool busy = silence->unanswered > 0 || out->to_write;

@@ -38,7 +38,7 @@ void judge_check_written(struct sim *sim, const struct server_command *command)
 void judge_checked(struct sim *sim, const struct process *process, const struct message *message)
 {
     struct task *task = judge_believer(sim, message->command.token);
-    if (task == NULL || message->answer.outcome != ARL_ANSWERED)
+    if (task == NULL || message->answer.outcome != ARL_EXECUTED)
         return;
     arl_ns ttl = message->answer.value * ARL_MS, until = judge_belief_until(task);
     task->topped_up |= message->command.ttl == ARL_MS;
@@ -78,8 +78,9 @@ static void judge_limit(struct sim *sim, const struct task *task)
 
 static void judge_giving_up(struct sim *sim, const struct task *task)
 {
-    arl_ns since = task->want.limit == ARL_ONCE ? task->asked_at - 1 : sim->now - LAST_ATTEMPT_WITHIN;
-    if (sim->plan.timed == 100 && task->want.limit != ARL_TRIES && was_available(sim, task, since))
+    arl_ns since =
+        task->want.limit == ARL_LIMIT_NONBLOCKING ? task->asked_at - 1 : sim->now - LAST_ATTEMPT_WITHIN;
+    if (sim->plan.timed == 100 && task->want.limit != ARL_LIMIT_RETRIES && was_available(sim, task, since))
         sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: gives up, but k%d is free", task->process->index, task->index,
                   task->key);
 }

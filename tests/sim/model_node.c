@@ -61,7 +61,7 @@ static int64_t execute(struct pair *pair, enum arl_verb verb, int replicas, arl_
 {
     static const uint8_t token[ARL_TOKEN_SIZE] = {1};
     const struct arl_command command = {.verb = verb,
-                                        .whole = true,
+                                        .with_text = true,
                                         .key = "k",
                                         .key_length = 1,
                                         .token = token,
@@ -81,7 +81,7 @@ static int64_t execute(struct pair *pair, enum arl_verb verb, int replicas, arl_
            replicas, (int)real.outcome, (long long)real.value, (int)ours.outcome, (long long)ours.value);
     expect(real.outcome == ours.outcome, "an outcome");
     *modelled = ours.value;
-    return real.outcome == ARL_ANSWERED ? real.value : 0;
+    return real.outcome == ARL_EXECUTED ? real.value : 0;
 }
 
 static void compare_lock(struct pair *pair, enum arl_verb verb)

@@ -159,13 +159,13 @@ struct server_answer node_execute(struct node *node, const struct server_command
     if (!server_knows_script(&node->server, command))
         return (struct server_answer){.outcome = ARL_NO_SCRIPT};
     if (command->verb == ARL_TERM)
-        return (struct server_answer){ARL_ANSWERED, term_age(node, command->replicas, written)};
+        return (struct server_answer){ARL_EXECUTED, term_age(node, command->replicas, written)};
     if (only_reads(node, command))
         return server_execute(&node->server, command);
     if (!node->is_primary)
-        return (struct server_answer){.outcome = ARL_STALE};
+        return (struct server_answer){.outcome = ARL_STALE_CONNECTION};
     if (command->verb == ARL_WAIT)
-        return (struct server_answer){ARL_ANSWERED, node_acks(node, *written)};
+        return (struct server_answer){ARL_EXECUTED, node_acks(node, *written)};
     struct server_answer answer = server_execute(&node->server, command);
     if (command->verb != ARL_TRY || answer.value == 1)
         *written = ++node->offset;

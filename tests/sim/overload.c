@@ -40,7 +40,7 @@ struct rig {
     int rate_limit;                      /* commands per second; 0: unlimited */
     int admitted;                        /* so many came .. */
     arl_ns second;                       /* .. in this second */
-    enum arl_outcome error;              /* the reply to every command; ARL_ANSWERED: none */
+    enum arl_outcome error;              /* the reply to every command; ARL_EXECUTED: none */
     bool executes;                       /* despite that error */
     int scripts;                         /* that were executed and reported */
 };
@@ -51,13 +51,13 @@ static struct server_answer execute(struct job *job, const struct arl_command *c
 {
     bool held = job->expires_at > at;
     if (command->token == NULL) /* the term is old; the value means nothing to a script */
-        return (struct server_answer){ARL_ANSWERED, HOUR / ARL_MS};
+        return (struct server_answer){ARL_EXECUTED, HOUR / ARL_MS};
     if (command->verb == ARL_TRY || (command->verb == ARL_RENEW && held)) {
         job->expires_at = arl_ns_max(job->expires_at, at + command->ttl);
-        return (struct server_answer){ARL_ANSWERED, 1};
+        return (struct server_answer){ARL_EXECUTED, 1};
     }
     job->expires_at = 0;
-    return (struct server_answer){ARL_ANSWERED, held ? 1 : command->verb == ARL_LEAVE ? 3 : -1};
+    return (struct server_answer){ARL_EXECUTED, held ? 1 : command->verb == ARL_LEAVE ? 3 : -1};
 }
 
 static bool exceeds_limit(struct rig *rig, arl_ns at)
@@ -79,8 +79,8 @@ static void send_command(struct rig *rig, const struct arl_command *command)
     arl_ns transfer = rig->bandwidth > 0 ? bytes_of(command) * ARL_SECOND / rig->bandwidth : 0;
     arl_ns at = rig->link_free_at = arl_ns_max(rig->link_free_at, rig->sim->now) + transfer;
     struct job *job = &rig->jobs[atoi(command->key)];
-    struct server_answer answer = {.outcome = exceeds_limit(rig, at) ? ARL_UNSURE : rig->error};
-    if (answer.outcome == ARL_ANSWERED)
+    struct server_answer answer = {.outcome = exceeds_limit(rig, at) ? ARL_OUTCOME_UNKNOWN : rig->error};
+    if (answer.outcome == ARL_EXECUTED)
         answer = execute(job, command, at);
     else if (rig->executes && command->verb == ARL_TRY)
         (void)execute(job, command, at);
@@ -157,16 +157,17 @@ static void run_for(struct rig *rig, arl_ns duration)
 
 static void start_jobs(struct rig *rig, int count, arl_ns ttl, bool keeps)
 {
-    static const enum arl_limit limits[] = {ARL_UNLIMITED, ARL_PATIENCE, ARL_TRIES, ARL_ONCE};
+    static const enum arl_limit limits[] = {ARL_LIMIT_NONE, ARL_LIMIT_TIMEOUT, ARL_LIMIT_RETRIES,
+                                            ARL_LIMIT_NONBLOCKING};
     char key[KEY_BYTES + 1];
     for (int i = 0; i < count; i++) {
-        const struct arl_want want = {.key = key,
-                                      .key_length = KEY_BYTES,
-                                      .ttl = ttl,
-                                      .renewed = true,
-                                      .limit = limits[i % 4],
-                                      .patience = ARL_SECOND / 2,
-                                      .tries = 1};
+        const struct arl_acquire_options want = {.key = key,
+                                                 .key_length = KEY_BYTES,
+                                                 .ttl = ttl,
+                                                 .renewed = true,
+                                                 .limit = limits[i % 4],
+                                                 .wait_timeout = ARL_SECOND / 2,
+                                                 .attempts = 1};
         struct job *job = &rig->jobs[rig->started];
         snprintf(key, sizeof(key), "%-*d", KEY_BYTES, rig->started++);
         job->keeps = keeps;
@@ -282,13 +283,13 @@ static void busy_server(struct rig *rig)
     bool expire = dice_chance(&rig->sim->dice, 50);
     start_jobs(rig, jobs, expire ? 4 * ARL_SECOND : HOUR, true);
     run_for(rig, ARL_SECOND);
-    rig->error = ARL_PASSES;
+    rig->error = ARL_TRANSIENT_ERROR;
     release_all(rig);
     run_for(rig, seconds * ARL_SECOND);
     const int sent = rig->sent;
     expect_at_most(rig, JUDGE_WIRE, sent, 3 * jobs + RETRIES_PER_SECOND * (seconds + 2),
                    "commands to a busy server");
-    rig->error = ARL_ANSWERED;
+    rig->error = ARL_EXECUTED;
     run_for(rig, 410 * ARL_MS + 12 * rig->latency);
     expect_at_most(rig, JUDGE_LIVENESS, keys_left(rig), 0, "keys are left after the server has recovered");
     expect_at_most(rig, JUDGE_WIRE, rig->sent - sent, expire ? 0 : 2 * jobs, "releases after the recovery");
@@ -297,7 +298,7 @@ static void busy_server(struct rig *rig)
 /* A proxy fails each command. The last ones have set their keys all the same. */
 static void failing_proxy(struct rig *rig)
 {
-    rig->error = ARL_UNSURE;
+    rig->error = ARL_OUTCOME_UNKNOWN;
     start_jobs(rig, BURST, HOUR, false);
     run_for(rig, ARL_SECOND);
     rig->executes = true;
@@ -305,7 +306,7 @@ static void failing_proxy(struct rig *rig)
     run_for(rig, ARL_SECOND);
     expect_at_most(rig, JUDGE_WIRE, rig->sent, JOBS_MAX + 4 * RETRIES_PER_SECOND,
                    "commands for failed acquires");
-    rig->error = ARL_ANSWERED;
+    rig->error = ARL_EXECUTED;
     run_for(rig, 20 * ARL_SECOND);
     expect_at_most(rig, JUDGE_LIVENESS, keys_left(rig), 0, "keys of failed acquires are left");
 }
@@ -338,7 +339,7 @@ void overload_run(struct sim *sim)
         failing_proxy};
     const struct arl_settings settings = {.alloc = take_memory,
                                           .release = give_memory,
-                                          .draw = draw,
+                                          .random_bytes = draw,
                                           .ctx = &sim->dice,
                                           .seed = sim->seed,
                                           .reply_timeout = 500 * ARL_MS};

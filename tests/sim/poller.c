@@ -86,7 +86,7 @@ static void ring_renew(struct sim *sim, struct alarm *alarm)
 
 void poller_reply(struct sim *sim, struct poller *poller, const struct message *message)
 {
-    bool yes = message->answer.outcome == ARL_ANSWERED && message->answer.value == 1;
+    bool yes = message->answer.outcome == ARL_EXECUTED && message->answer.value == 1;
     if (message->command.token != poller->token)
         return;
     switch (message->command.verb) {

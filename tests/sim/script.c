@@ -73,10 +73,10 @@ void script_write(struct sim *sim, struct process *process, const struct arl_com
     const struct message message = {
         .request = command->request,
         .script = script,
-        .command = {.verb = ARL_SCRIPT, .whole = command->whole, .script = script->number}};
+        .command = {.verb = ARL_SCRIPT, .whole = command->with_text, .script = script->number}};
     NOTE(sim, "p%d: writes script %d%s", process->index, (int)(script - sim->scripts.all),
-         command->whole ? " whole" : "");
-    judge_script_written(sim, script, command->whole);
+         command->with_text ? " whole" : "");
+    judge_script_written(sim, script, command->with_text);
     if (process->conn != NULL)
         process_write(sim, process, &message);
 }

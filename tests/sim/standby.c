@@ -48,7 +48,7 @@ static void renew_overdue(struct sim *sim, struct process *process, arl_ns now)
         renew(sim, process, &command);
     if (count == 0 || !plan_protects(&sim->plan))
         return;
-    arl_ns timeout = arl_ns_max(sim->plan.grace / 10, arl_wait_timeout(process->engine));
+    arl_ns timeout = arl_ns_max(sim->plan.grace / 10, arl_replica_timeout(process->engine));
     struct message barrier = {
         .command = {.verb = ARL_WAIT, .whole = true, .ttl = timeout, .replicas = (int)command.replicas}};
     if (command.replicas > 0)
@@ -113,7 +113,7 @@ static void report(struct sim *sim, struct process *process, const struct messag
 static bool collect(struct sim *sim, struct process *process, const struct message *message)
 {
     struct standby *standby = &process->standby;
-    bool answered = message->answer.outcome == ARL_ANSWERED;
+    bool answered = message->answer.outcome == ARL_EXECUTED;
     if (message->command.verb == ARL_WAIT)
         standby->acknowledged = answered ? message->answer.value : 0;
     else if (message->command.verb != ARL_TERM)
@@ -132,7 +132,7 @@ void standby_reply(struct sim *sim, struct process *process, const struct messag
     NOTE(sim, "p%d: its standby reads %s %lld, k%d token %u", process->index,
          judge_outcome_name(message->answer.outcome), (long long)message->answer.value, message->command.key,
          message->command.token);
-    process->standby.hindered |= message->answer.outcome != ARL_ANSWERED;
+    process->standby.hindered |= message->answer.outcome != ARL_EXECUTED;
     if (!plan_protects(&sim->plan))
         report(sim, process, message, NULL);
     else if (!collect(sim, process, message))

@@ -35,7 +35,7 @@ struct task {
     uint32_t token;      /* number in the ledger of the lease that it was granted */
     uint32_t kept;       /* likewise: the standby has to keep it through this stall (judge_kept) */
     arl_ns kept_until;   /* ns, local: .. but no longer than this */
-    struct arl_want want;
+    struct arl_acquire_options want;
 };
 
 void task_start(struct sim *sim, struct process *process, struct task *task, int index);

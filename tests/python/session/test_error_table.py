@@ -294,10 +294,10 @@ def test_the_table_names_what_the_code_knows() -> None:
     rows = re.findall(r'^    \{"([A-Z]+)", ARL_([A-Z_]+)\},', code, flags=re.MULTILINE)
     classes = {
         "NO_SCRIPT": "no script",
-        "ELSEWHERE": "redirect",
-        "PASSES": "transient",
-        "STALE": "stale connection",
-        "LASTS": "permanent",
+        "WRONG_NODE": "redirect",
+        "TRANSIENT_ERROR": "transient",
+        "STALE_CONNECTION": "stale connection",
+        "PERMANENT_ERROR": "permanent",
     }
     known = {word: classes[kind] for word, kind in rows}
     written = {name: outcome for outcome, names in OUTCOMES.items() for name in names if name.isupper()}
