@@ -1,18 +1,18 @@
 #include "backoff.h"
 
-/* Polling: the backoff between attempts is random, from POLL_LOW to POLL_HIGH, plus an increase. */
-#define POLL_LOW (20 * ARL_MS)
-#define POLL_HIGH (100 * ARL_MS)
-#define POLL_GROWS_BY (60 * ARL_MS)  /* the increase for each failed attempt after the second */
-#define POLL_GROWS_TO (400 * ARL_MS) /* the maximum total increase */
+/* Polling: the backoff between attempts is random, from POLL_MIN to POLL_MAX, plus an increase. */
+#define POLL_MIN (20 * ARL_MS)
+#define POLL_MAX (100 * ARL_MS)
+#define POLL_INCREASE (60 * ARL_MS)      /* the increase for each failed attempt after the second */
+#define POLL_MAX_INCREASE (400 * ARL_MS) /* the maximum total increase */
 /* Releases: the backoff after an error reply. Jitter shortens each by up to half. */
-#define OWED_FIRST (50 * ARL_MS)    /* the first backoff, which doubles with each error */
-#define OWED_SOON (400 * ARL_MS)    /* the maximum backoff before OWED_PATIENT errors */
-#define OWED_PATIENT 100            /* errors (not transient ones) after which OWED_LAST applies */
-#define OWED_LAST (30 * ARL_SECOND) /* the backoff from then on */
+#define RELEASE_BACKOFF_FIRST (50 * ARL_MS) /* the first backoff, which doubles with each error */
+#define RELEASE_BACKOFF_MAX (400 * ARL_MS)  /* the maximum backoff before RELEASE_BACKOFF_ERRORS errors */
+#define RELEASE_BACKOFF_ERRORS 100 /* errors (not transient ones) after which RELEASE_BACKOFF_FINAL applies */
+#define RELEASE_BACKOFF_FINAL (30 * ARL_SECOND) /* the backoff from then on */
 
 /* splitmix64: one add and three mixes, every seed is good. */
-static uint64_t next_word(struct arl_random *random)
+static uint64_t next_random(struct arl_random *random)
 {
     uint64_t word = (random->state += UINT64_C(0x9E3779B97F4A7C15));
     word = (word ^ (word >> 30)) * UINT64_C(0xBF58476D1CE4E5B9);
@@ -25,7 +25,7 @@ arl_ns arl_random_between(struct arl_random *random, arl_ns low, arl_ns high)
     if (high <= low)
         return low;
     uint64_t span = (uint64_t)high - (uint64_t)low + 1; /* the bias of % is below 1e-9 for spans of minutes */
-    return low + (arl_ns)(next_word(random) % span);
+    return low + (arl_ns)(next_random(random) % span);
 }
 
 arl_ns arl_backoff_schedule(struct arl_random *random, int64_t attempts, arl_ns low, arl_ns high)
@@ -37,18 +37,20 @@ arl_ns arl_backoff_schedule(struct arl_random *random, int64_t attempts, arl_ns 
         (double)arl_ns_max(mean, ARL_MS) * (double)attempts + (double)mean * growing - (double)half;
     if (attempts <= 0)
         return 0;
-    arl_ns drawn = arl_random_between(random, 0, 2 * half);
-    return total < (double)(ARL_NEVER / 2) ? arl_ns_add((arl_ns)total, drawn) : ARL_NEVER;
+    arl_ns jitter = arl_random_between(random, 0, 2 * half);
+    return total < (double)(ARL_NEVER / 2) ? arl_ns_add((arl_ns)total, jitter) : ARL_NEVER;
 }
 
 arl_ns arl_backoff_poll(struct arl_random *random, int failed)
 {
-    arl_ns grown = failed > 2 ? (failed - 2) * POLL_GROWS_BY : 0;
-    return arl_ns_min(grown, POLL_GROWS_TO) + arl_random_between(random, POLL_LOW, POLL_HIGH);
+    arl_ns increase = failed > 2 ? (failed - 2) * POLL_INCREASE : 0;
+    return arl_ns_min(increase, POLL_MAX_INCREASE) + arl_random_between(random, POLL_MIN, POLL_MAX);
 }
 
-arl_ns arl_backoff_owed(struct arl_random *random, int errors)
+arl_ns arl_backoff_release(struct arl_random *random, int errors)
 {
-    arl_ns longest = errors < 3 ? OWED_FIRST << errors : errors < OWED_PATIENT ? OWED_SOON : OWED_LAST;
+    arl_ns longest = errors < 3                        ? RELEASE_BACKOFF_FIRST << errors
+                     : errors < RELEASE_BACKOFF_ERRORS ? RELEASE_BACKOFF_MAX
+                                                       : RELEASE_BACKOFF_FINAL;
     return arl_random_between(random, longest / 2, longest);
 }

@@ -22,6 +22,6 @@ arl_ns arl_backoff_poll(struct arl_random *random, int failed);
 
 /* Returns the backoff (ns) before retrying a release that has had `errors` error replies: 50 ms, doubling to
  * 0.4 s, and 30 s after 100 errors (about half a minute). Jitter shortens it by up to half. */
-arl_ns arl_backoff_owed(struct arl_random *random, int errors);
+arl_ns arl_backoff_release(struct arl_random *random, int errors);
 
 #endif

@@ -58,7 +58,7 @@ void arl_barrier_sent(struct arl_engine *engine, struct arl_request *request, ar
                                     .ttl = arl_engine_replica_timeout(engine),
                                     .sent_at = now};
     } else {
-        if (arl_kinds[request->verb].class != ARL_CLASS_OWED)
+        if (arl_kinds[request->verb].class != ARL_CLASS_RELEASE)
             barrier->stage = ARL_BARRIER_NEEDED;
         arl_command_sent(engine, request, now, out);
     }
@@ -74,12 +74,12 @@ static bool is_positive(enum arl_verb verb, int64_t value)
 
 static bool serves_waiters(const struct arl_token *token)
 {
-    return token->state != ARL_TOKEN_HELD && token->state != ARL_TOKEN_LEFT;
+    return token->state != ARL_TOKEN_HELD && token->state != ARL_TOKEN_RETIRED;
 }
 
 bool arl_barrier_intercept(struct arl_engine *engine, struct arl_request *request, int64_t value, arl_ns now)
 {
-    if (arl_kinds[request->verb].class == ARL_CLASS_OWED)
+    if (arl_kinds[request->verb].class == ARL_CLASS_RELEASE)
         return false;
     struct arl_token *token = ARL_OF(request, struct arl_token, main);
     if (!is_positive((enum arl_verb)request->verb, value) && (request->redirected || !serves_waiters(token)))
@@ -103,10 +103,10 @@ arl_ns arl_barrier_valid_from(const struct arl_engine *engine, const struct arl_
 }
 
 /* Does the token's positive reply count? */
-static bool counts(const struct arl_engine *engine, const struct arl_token *token, arl_ns valid_from)
+static bool reply_counts(const struct arl_engine *engine, const struct arl_token *token, arl_ns valid_from)
 {
     arl_ns sent_at = token->main.sent_at;
-    if (token->state == ARL_TOKEN_LEFT) /* nothing depends on it */
+    if (token->state == ARL_TOKEN_RETIRED) /* nothing depends on it */
         return true;
     /* Rule P1. After a gap in the lease, stale data could show the token although another holder came between. */
     if (token->state == ARL_TOKEN_HELD)
@@ -142,8 +142,8 @@ static struct arl_verdict explain(const struct arl_barrier *barrier, enum arl_ou
 }
 
 /* While the server grants no locks, K is taken by the first waiter's token, which looks like a holder's. */
-static void confirm_refusals(struct arl_barrier *barrier, struct arl_waitq *queue,
-                             const struct arl_verdict *verdict)
+static void confirm_taken(struct arl_barrier *barrier, struct arl_waitq *queue,
+                          const struct arl_verdict *verdict)
 {
     queue->unconfirmed = verdict->rejection != ARL_OUTDATED;
     if (queue->unconfirmed) {
@@ -180,10 +180,10 @@ static void settle_batch(struct arl_engine *engine, enum arl_outcome outcome, in
         bool positive = is_positive((enum arl_verb)request->verb, token->deferred_reply);
         has_written |= positive;
         if (serves_waiters(token))
-            confirm_refusals(barrier, token->queue, &verdict);
-        if (!positive || counts(engine, token, valid_from)) {
-            barrier->verdict.accepted |= positive && token->state != ARL_TOKEN_LEFT;
-            arl_command_answered(engine, request, ARL_EXECUTED, token->deferred_reply, now);
+            confirm_taken(barrier, token->queue, &verdict);
+        if (!positive || reply_counts(engine, token, valid_from)) {
+            barrier->verdict.accepted |= positive && token->state != ARL_TOKEN_RETIRED;
+            arl_command_on_reply(engine, request, ARL_EXECUTED, token->deferred_reply, now);
         } else {
             barrier->verdict = verdict;
             arl_command_rejected(engine, token, &verdict, now);
@@ -192,7 +192,7 @@ static void settle_batch(struct arl_engine *engine, enum arl_outcome outcome, in
     adapt_replica_timeout(engine, replies.term_ms >= 0, has_written);
 }
 
-void arl_barrier_answered(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
+void arl_barrier_on_reply(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
                           int64_t value, arl_ns now)
 {
     struct arl_barrier *barrier = &engine->barrier;

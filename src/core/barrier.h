@@ -20,7 +20,7 @@ void arl_barrier_sent(struct arl_engine *engine, struct arl_request *request, ar
 bool arl_barrier_intercept(struct arl_engine *engine, struct arl_request *request, int64_t value, arl_ns now);
 
 /* Handles the reply to WAIT or TERM. */
-void arl_barrier_answered(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
+void arl_barrier_on_reply(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
                           int64_t value, arl_ns now);
 
 /* Returns the earliest write time (ns) of a command whose positive reply counts; ARL_NEVER if none counts. */

@@ -4,7 +4,7 @@
 #define RETRY_INTERVAL (200 * ARL_MS) /* interval between further retries */
 /* The retry rate doubles after each such period without error replies, so that the backlog of a long outage
  * does not last for hours. */
-#define PACE_DOUBLES_AFTER (5 * ARL_SECOND)
+#define RATE_DOUBLES_AFTER (5 * ARL_SECOND)
 #define MAX_DOUBLINGS 8
 #define SUCCESSES_PER_RETRY 5 /* successful commands other than releases that earn one retry */
 
@@ -24,7 +24,7 @@ void arl_budget_spend(struct arl_budget *budget, arl_ns now)
         budget->earned--;
         return;
     }
-    arl_ns doublings = arl_ns_max(now - budget->error_at, 0) / PACE_DOUBLES_AFTER;
+    arl_ns doublings = arl_ns_max(now - budget->error_at, 0) / RATE_DOUBLES_AFTER;
     arl_ns interval = RETRY_INTERVAL >> arl_ns_min(doublings, MAX_DOUBLINGS);
     budget->next_at = arl_ns_max(budget->next_at, now - (RETRY_BURST - 1) * interval) + interval;
 }

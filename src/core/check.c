@@ -7,7 +7,7 @@
 #include "waitq.h"
 
 struct count {
-    size_t waiting, held, left;
+    size_t waiting, held, retired;
 };
 
 static void check_waiters(const struct arl_waitq *queue, struct count *count)
@@ -31,15 +31,15 @@ static void check_holder(const struct arl_waitq *queue)
     assert(queue->lease.ttl == holder->ttl); /* a renewal asks for what its holder wants */
 }
 
-static void check_left(const struct arl_engine *engine, const struct arl_waitq *queue, struct count *count)
+static void check_retired(const struct arl_engine *engine, const struct arl_waitq *queue, struct count *count)
 {
-    ARL_EACH (const struct arl_token, token, &queue->left) {
-        assert(token->state == ARL_TOKEN_LEFT && token->queue == queue);
+    ARL_EACH (const struct arl_token, token, &queue->retired) {
+        assert(token->state == ARL_TOKEN_RETIRED && token->queue == queue);
         assert(token->main.state != ARL_TO_WRITE); /* rule 3 */
-        assert(token->left.releaser == NULL ||
-               (token->left.releaser->state == ARL_RELEASING && token->left.releaser->releasing == token));
-        assert(engine->connected || (token->leaving.state == ARL_IDLE && token->next_at != ARL_NEVER));
-        count->left++;
+        assert(token->retired.releaser == NULL || (token->retired.releaser->state == ARL_RELEASING &&
+                                                   token->retired.releaser->releasing == token));
+        assert(engine->connected || (token->release.state == ARL_IDLE && token->next_at != ARL_NEVER));
+        count->retired++;
     }
 }
 
@@ -52,9 +52,9 @@ static void check_queue(const struct arl_engine *engine, const struct arl_waitq 
         check_holder(queue);
     else
         assert(token == NULL || (token->state < ARL_TOKEN_HELD && !arl_link_alone(&queue->waiters)));
-    assert(token == NULL || (token->queue == queue && token->leaving.state == ARL_IDLE));
+    assert(token == NULL || (token->queue == queue && token->release.state == ARL_IDLE));
     assert(token == NULL || engine->connected || token->state == ARL_TOKEN_HELD);
-    check_left(engine, queue, count);
+    check_retired(engine, queue, count);
     count->held += queue->holder != NULL;
 }
 
@@ -78,7 +78,7 @@ void arl_check(const struct arl_engine *engine)
     }
     assert(queues == engine->table.count);
     assert(count.waiting == engine->status.waiting && count.held == engine->status.held);
-    assert(count.left == engine->left);
+    assert(count.retired == engine->retired);
     check_submissions(engine);
     assert(engine->connected || arl_outbox_first(&engine->outbox, false, ARL_NEVER) == NULL);
     for (int i = 0; i < ARL_CLASSES; i++)

@@ -12,7 +12,7 @@ void arl_command_sent(struct arl_engine *engine, struct arl_request *request, ar
 void arl_command_describe(struct arl_request *request, struct arl_command *out);
 
 /* Handles the reply to a request that has been removed from the outbox. */
-void arl_command_answered(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
+void arl_command_on_reply(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
                           int64_t value, arl_ns now);
 
 /* Handles a positive reply to the token's command that a barrier has rejected (barrier.h). */
@@ -20,9 +20,10 @@ void arl_command_rejected(struct arl_engine *engine, struct arl_token *token,
                           const struct arl_verdict *verdict, arl_ns now);
 
 /* Handles a push: K was granted to `token`, or, if `token` is NULL, something about K has changed. */
-void arl_command_pushed(struct arl_engine *engine, struct arl_waitq *queue, const uint8_t *token, arl_ns now);
+void arl_command_on_push(struct arl_engine *engine, struct arl_waitq *queue, const uint8_t *token,
+                         arl_ns now);
 
 /* Handles a disconnect for this wait queue. Call it before the outbox clears the unanswered requests. */
-void arl_command_cut(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
+void arl_command_on_disconnect(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
 #endif

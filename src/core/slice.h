@@ -10,7 +10,7 @@ struct arl_slice {
     arl_ns length;   /* ns */
     uint32_t holds;  /* tasks that got K in the current or the latest slice; at least 1 */
     bool waited;     /* K was taken at the first attempt */
-    bool paused;     /* a backoff followed the latest slice, and no attempt was made since */
+    bool backed_off; /* a backoff followed the latest slice, and no attempt was made since */
     bool continues;  /* the next lease is a hand-off through the server, and belongs to this slice */
 };
 
@@ -24,7 +24,7 @@ void arl_slice_begin(struct arl_slice *slice, arl_ns now);
 void arl_slice_handed_off(struct arl_slice *slice);
 
 /* Records that an attempt found K taken. */
-void arl_slice_refused(struct arl_slice *slice);
+void arl_slice_found_taken(struct arl_slice *slice);
 
 /* Returns whether it is time to release K to other processes. */
 bool arl_slice_is_over(const struct arl_slice *slice, arl_ns now);
@@ -35,7 +35,7 @@ int arl_slice_pollers(const struct arl_slice *slice, uint32_t waiters);
 
 /* Returns how long (ns) K should stay free for clients that can only poll, before the queue continues; 0: no
  * gap. These clients get 4% of the time, and up to 7% if local tasks are waiting (`backlog`). */
-arl_ns arl_slice_opening(const struct arl_slice *slice, bool backlog, struct arl_random *random, arl_ns now);
+arl_ns arl_slice_gap(const struct arl_slice *slice, bool backlog, struct arl_random *random, arl_ns now);
 
 /* Ends the slice early: the next release goes to the server. */
 void arl_slice_end(struct arl_slice *slice, arl_ns now);

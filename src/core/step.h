@@ -9,6 +9,6 @@
 void arl_step(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
 /* Starts a backoff after an attempt has found K taken or got an error reply. */
-void arl_step_pause(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
+void arl_step_back_off(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now);
 
 #endif

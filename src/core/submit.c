@@ -40,7 +40,7 @@ void arl_submission_sent(struct arl_engine *engine, struct arl_request *request,
                                 .sent_at = now};
 }
 
-void arl_submission_answered(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
+void arl_submission_on_reply(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
                              arl_ns now)
 {
     struct arl_submission *submission = ARL_OF(request, struct arl_submission, request);
@@ -49,7 +49,7 @@ void arl_submission_answered(struct arl_engine *engine, struct arl_request *requ
     if (outcome == ARL_NO_SCRIPT)
         arl_outbox_unknown_script(&engine->outbox, request);
     if (outcome == ARL_EXECUTED && engine->status.waiting == 0) /* as after a release */
-        engine->away = false;
+        engine->unavailable = false;
     if (outcome == ARL_NO_SCRIPT) /* ahead of the scripts that are not written yet */
         arl_outbox_add_as(&engine->outbox, request, ARL_SCRIPT, ARL_CLASS_EXTENSION, now);
     else if (outcome == ARL_EXECUTED)
@@ -58,7 +58,7 @@ void arl_submission_answered(struct arl_engine *engine, struct arl_request *requ
         end(engine, submission, outcome == ARL_WRONG_NODE ? ARL_MOVED : ARL_SERVER_ERROR);
 }
 
-void arl_submissions_cut(struct arl_engine *engine)
+void arl_submissions_on_disconnect(struct arl_engine *engine)
 {
     ARL_EACH (struct arl_submission, submission, &engine->submissions) {
         if (submission->request.state == ARL_UNANSWERED)

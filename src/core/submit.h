@@ -8,11 +8,11 @@
 void arl_submission_sent(struct arl_engine *engine, struct arl_request *request, arl_ns now,
                          struct arl_command *out);
 
-void arl_submission_answered(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
+void arl_submission_on_reply(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
                              arl_ns now);
 
 /* Handles a disconnect. Call it before the outbox clears the unanswered requests. */
-void arl_submissions_cut(struct arl_engine *engine);
+void arl_submissions_on_disconnect(struct arl_engine *engine);
 
 /* Queues the unsent submissions on a new connection. */
 void arl_submissions_resume(struct arl_engine *engine, arl_ns now);

@@ -2,7 +2,7 @@
 
 #include "mem.h"
 
-#define KEPT_MAX 64u /* nodes whose room is kept when all are gone */
+#define MAX_IDLE_CAPACITY 64u /* nodes whose room is kept when all are gone */
 
 int arl_timers_reserve(struct arl_timers *timers, const struct arl_settings *settings)
 {
@@ -25,7 +25,7 @@ int arl_timers_reserve(struct arl_timers *timers, const struct arl_settings *set
 void arl_timers_unreserve(struct arl_timers *timers, const struct arl_settings *settings)
 {
     timers->reserved--;
-    if (timers->reserved == 0 && timers->capacity > KEPT_MAX)
+    if (timers->reserved == 0 && timers->capacity > MAX_IDLE_CAPACITY)
         arl_timers_free(timers, settings);
 }
 

@@ -18,7 +18,7 @@ static void belief_ends_before_the_server_does(void **state)
     struct arl_lease lease;
     arl_lease_begin(&lease, 1000 * ARL_SECOND, 10 * ARL_SECOND, ARL_NEVER, 1001 * ARL_SECOND);
     assert_int_equal(lease.valid_until, 1010 * ARL_SECOND - 102 * ARL_MS);
-    assert_int_equal(lease.gone_by, 1011 * ARL_SECOND);
+    assert_int_equal(lease.expires_by, 1011 * ARL_SECOND);
     arl_lease_confirm(&lease, 1000 * ARL_SECOND, ARL_MS, true, &dice, 1002 * ARL_SECOND); /* never shorter */
     assert_int_equal(lease.valid_until, 1010 * ARL_SECOND - 102 * ARL_MS);
 }
@@ -28,9 +28,9 @@ static void no_renewal_is_far_away(void **state)
     (void)state;
     struct arl_lease lease;
     arl_lease_begin(&lease, 0, 24 * HOUR, ARL_NEVER, 0);
-    arl_lease_pass(&lease, 24 * HOUR, true, &dice, 0);
+    arl_lease_assign(&lease, 24 * HOUR, true, &dice, 0);
     assert_in_range(lease.renew_at, 52800 * ARL_MS, 60 * ARL_SECOND);
-    assert_int_equal(arl_lease_patience(&lease), 60 * ARL_SECOND);
+    assert_int_equal(arl_lease_reply_timeout(&lease), 60 * ARL_SECOND);
 }
 
 /* Returns when a lease that was granted at `now` is renewed or checked. */
@@ -38,7 +38,7 @@ static arl_ns planned(arl_ns ttl, bool renewed, struct arl_random *random, arl_n
 {
     struct arl_lease lease;
     arl_lease_begin(&lease, now, ttl, ARL_NEVER, now);
-    arl_lease_pass(&lease, ttl, renewed, random, now);
+    arl_lease_assign(&lease, ttl, renewed, random, now);
     return lease.renew_at;
 }
 
@@ -73,13 +73,13 @@ static void a_longer_ttl_is_asked_for_at_once(void **state)
     (void)state;
     struct arl_lease lease;
     arl_lease_begin(&lease, 0, 10 * ARL_SECOND, ARL_NEVER, 0);
-    arl_lease_pass(&lease, 60 * ARL_SECOND, true, &dice, ARL_SECOND);
+    arl_lease_assign(&lease, 60 * ARL_SECOND, true, &dice, ARL_SECOND);
     assert_int_equal(lease.renew_at, ARL_SECOND);
-    arl_lease_pass(&lease, 11 * ARL_SECOND, false, &dice,
-                   2 * ARL_SECOND); /* a fixed one begins with all of its time */
-    assert_int_equal(arl_lease_ask(&lease, 0), 11 * ARL_SECOND);
-    arl_lease_pass(&lease, 9 * ARL_SECOND, false, &dice, ARL_SECOND / 10);
-    assert_int_equal(arl_lease_ask(&lease, 0), ARL_MS);
+    arl_lease_assign(&lease, 11 * ARL_SECOND, false, &dice,
+                     2 * ARL_SECOND); /* a fixed one begins with all of its time */
+    assert_int_equal(arl_lease_renewal_sent(&lease, 0), 11 * ARL_SECOND);
+    arl_lease_assign(&lease, 9 * ARL_SECOND, false, &dice, ARL_SECOND / 10);
+    assert_int_equal(arl_lease_renewal_sent(&lease, 0), ARL_MS);
 }
 
 static void standby_has_its_limits(void **state)
@@ -87,14 +87,14 @@ static void standby_has_its_limits(void **state)
     (void)state;
     struct arl_lease lease;
     arl_lease_begin(&lease, 0, 10 * ARL_SECOND, ARL_NEVER, 0);
-    arl_lease_pass(&lease, 10 * ARL_SECOND, true, &dice, 0);
+    arl_lease_assign(&lease, 10 * ARL_SECOND, true, &dice, 0);
     assert_int_equal(arl_lease_overdue_at(&lease, ARL_NEVER, 0), 4898 * ARL_MS);
     assert_int_equal(arl_lease_overdue_at(&lease, 4 * ARL_SECOND, 0), ARL_NEVER);
     assert_int_equal(arl_lease_overdue_at(&lease, 0, 0), ARL_NEVER);
     assert_int_equal(arl_lease_overdue_at(&lease, ARL_NEVER, 10 * ARL_SECOND), ARL_NEVER);
-    arl_lease_taken(&lease, 5 * ARL_SECOND);
+    arl_lease_watchdog_sent(&lease, 5 * ARL_SECOND);
     assert_true(arl_lease_overdue_at(&lease, ARL_NEVER, 5 * ARL_SECOND) > 6 * ARL_SECOND);
-    assert_int_equal(arl_lease_life(&lease, 9 * ARL_SECOND), 10 * ARL_SECOND);
+    assert_int_equal(arl_lease_max_key_ttl(&lease, 9 * ARL_SECOND), 10 * ARL_SECOND);
 }
 
 static void schedules(void **state)
@@ -115,7 +115,7 @@ static void pauses_are_constants(void **state)
     (void)state;
     for (int failed = 0; failed < 300; failed++) {
         assert_in_range(arl_backoff_poll(&dice, failed), 20 * ARL_MS, ARL_SECOND / 2);
-        assert_in_range(arl_backoff_owed(&dice, failed), 25 * ARL_MS, 30 * ARL_SECOND);
+        assert_in_range(arl_backoff_release(&dice, failed), 25 * ARL_MS, 30 * ARL_SECOND);
     }
 }
 

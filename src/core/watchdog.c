@@ -1,4 +1,4 @@
-/* standby.c - which leases another thread renews while the loop is blocked. It changes leases only: what
+/* watchdog.c - which leases another thread renews while the loop is blocked. It changes leases only: what
  * follows is the loop's to find out. */
 #include <string.h>
 
@@ -24,13 +24,13 @@ arl_ns arl_overdue(struct arl_engine *engine, arl_ns now, struct arl_command *ou
             arl_list_push(engine->queues.next, link);
             return at;
         }
-        arl_lease_taken(&queue->lease, now);
+        arl_lease_watchdog_sent(&queue->lease, now);
         *out = (struct arl_command){.verb = queue->lease.renewed ? ARL_RENEW : ARL_CHECK,
                                     .with_text = true,
                                     .key = queue->slot.key,
                                     .key_length = queue->slot.key_length,
                                     .token = queue->token->id,
-                                    .ttl = queue->lease.standby_ttl,
+                                    .ttl = queue->lease.watchdog_ttl,
                                     .replicas = engine->barrier.replicas,
                                     .sent_at = now};
         return at;
@@ -39,8 +39,8 @@ arl_ns arl_overdue(struct arl_engine *engine, arl_ns now, struct arl_command *ou
 }
 
 /* Rule P5: the standby's renewals need a barrier too. */
-static bool counts(const struct arl_engine *engine, const struct arl_command *command,
-                   const struct arl_barrier_replies *barrier, arl_ns now)
+static bool reply_counts(const struct arl_engine *engine, const struct arl_command *command,
+                         const struct arl_barrier_replies *barrier, arl_ns now)
 {
     if (!arl_engine_is_protected(engine))
         return true;
@@ -56,8 +56,8 @@ void arl_renewed(struct arl_engine *engine, const struct arl_command *command, e
         memcmp(queue->token->id, command->token, ARL_TOKEN_SIZE) != 0)
         return; /* lost or left meanwhile: no answer revives it */
     bool positive = outcome == ARL_EXECUTED && (command->verb == ARL_CHECK ? value > 0 : value == 1);
-    if (positive && !counts(engine, command, barrier, now)) {
-        arl_lease_retake(&queue->lease, now);
+    if (positive && !reply_counts(engine, command, barrier, now)) {
+        arl_lease_watchdog_rejected(&queue->lease, now);
         engine->overdue_from = now;
     } else if (positive) {
         arl_ns ttl = command->verb == ARL_CHECK ? arl_lease_reported(value) : command->ttl;

@@ -1,0 +1,406 @@
+#include "retire.h"
+
+#include <string.h>
+
+#include "mem.h"
+
+/* Delay of the second release of a token whose command was unanswered at a disconnect. By then that command
+ * has reached the server, or never will. */
+#define SECOND_RELEASE_DELAY (600 * ARL_MS)
+/* How long a server may consider a dead connection alive, and grant K to it. A retired token that may be
+ * queued is remembered for twice its TTL plus this. */
+#define MAX_HALF_OPEN_TIME (300 * ARL_SECOND)
+/* During an outage, release() logs a warning and returns after this, whatever K's TTL. The release continues
+ * in the background. */
+#define DEFER_RELEASE_AFTER (10 * ARL_SECOND)
+/* So many retries of a token go first, or keys that keep failing would hold up one that failed briefly. */
+#define PREFERRED_RETRIES 4
+
+void arl_retire_free(struct arl_engine *engine, struct arl_token *token)
+{
+    engine->retired -= token->state == ARL_TOKEN_RETIRED;
+    arl_link_remove(&token->link);
+    arl_link_remove(&token->main.link);
+    arl_link_remove(&token->release.link);
+    arl_mem_free(&engine->settings, token);
+}
+
+/* ---- leaving ---- */
+
+void arl_retire_postpone_expiry(struct arl_token *token, arl_ns now)
+{
+    arl_ns longest = arl_ns_max(arl_ns_max(token->ttl, token->rejected_ttl), token->main.ttl);
+    arl_ns at = arl_ns_add(now, arl_ns_add(2 * longest, token->channel != 0 ? MAX_HALF_OPEN_TIME : 0));
+    token->retired.forget_at = arl_ns_max(token->retired.forget_at, at);
+    token->retired.expires_by = arl_ns_max(token->retired.expires_by, arl_ns_add(now, longest));
+    if (token->release.state == ARL_IDLE && token->next_at == ARL_NEVER)
+        token->next_at = now; /* it was answered first: one that was redirected may have come after it */
+}
+
+static void mark_retired(struct arl_engine *engine, struct arl_waitq *queue, struct arl_token *token,
+                         arl_ns now)
+{
+    engine->retired++;
+    token->state = ARL_TOKEN_RETIRED;
+    token->next_at = now;
+    memset(&token->retired, 0, sizeof(token->retired));
+    token->retired.repeat_at = ARL_NEVER;
+    token->retired.resume = ARL_RESUME_AFTER_ANY;
+    token->retired.class = ARL_CLASS_RELEASE;
+    arl_retire_postpone_expiry(token, now);
+    arl_list_push(&queue->retired, &token->link);
+}
+
+struct arl_token *arl_retire(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now)
+{
+    struct arl_token *token = queue->token;
+    queue->token = NULL;
+    arl_outbox_withdraw(&token->main);
+    if (arl_token_is_unknown(token)) {
+        arl_retire_free(engine, token);
+        return NULL;
+    }
+    bool leased = token->state == ARL_TOKEN_HELD;
+    mark_retired(engine, queue, token, now);
+    if (leased) { /* the lease knows better: it may be nearly over, or extended far beyond the ttl */
+        token->retired.expires_by = arl_ns_add(now, arl_lease_max_key_ttl(&queue->lease, now));
+        token->retired.forget_at = arl_ns_max(token->retired.forget_at, token->retired.expires_by);
+    }
+    return token;
+}
+
+void arl_retire_after_error(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now)
+{
+    bool queued = queue->token->state == ARL_TOKEN_QUEUED;
+    struct arl_token *token = arl_retire(engine, queue, now);
+    if (token == NULL || queued)
+        return;
+    token->retired.precaution = true;
+    token->retired.class = ARL_CLASS_CLEANUP;
+    token->retired.resume = ARL_RESUME_NOW; /* its turn may be far away */
+}
+
+void arl_retire_without_release(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now)
+{
+    struct arl_token *token = arl_retire(engine, queue, now);
+    token->retired.left_to_expire = true;
+    token->retired.resume = ARL_RESUME_NOW;
+    token->next_at = ARL_NEVER;
+}
+
+int arl_retire_lapsed(struct arl_engine *engine, struct arl_waitq *queue, const struct arl_lapsed *lapsed,
+                      arl_ns now)
+{
+    size_t label_size = strlen(lapsed->label) + 1;
+    struct arl_token *token = arl_mem_new(&engine->settings, sizeof(*token) + label_size);
+    if (token == NULL)
+        return ARL_ENOMEM;
+    arl_token_restore(token, lapsed->token);
+    memcpy(token + 1, lapsed->label, label_size);
+    token->has_label = true;
+    token->queue = queue;
+    token->ttl = lapsed->ttl;
+    mark_retired(engine, queue, token, now);
+    return 0;
+}
+
+void arl_retire_with_gap(struct arl_token *token, arl_ns gap, arl_ns now)
+{
+    token->retired.release_first = true;
+    token->retired.repeat_at = arl_ns_add(now, gap);
+    token->retired.resume = ARL_RESUME_AFTER_LEAVE;
+}
+
+void arl_retire_to_successor(struct arl_token *token)
+{
+    token->retired.release_first = token->retired.has_successor = true;
+    token->retired.resume = ARL_RESUME_NOW;
+}
+
+void arl_retire_report_to(struct arl_engine *engine, struct arl_token *token, struct arl_handle *releaser,
+                          arl_ns now)
+{
+    arl_ns longest = arl_ns_min(arl_handle_outage_timeout(engine, releaser), DEFER_RELEASE_AFTER);
+    token->retired.releaser = releaser;
+    releaser->releasing = token;
+    releaser->deadline = token->retired.expires_by;
+    arl_timers_set(&engine->timers, &releaser->timer,
+                   arl_ns_min(releaser->deadline, arl_ns_add(now, longest)));
+}
+
+void arl_retire_drop_precautions(struct arl_waitq *queue, arl_ns now)
+{
+    ARL_EACH (struct arl_token, token, &queue->retired) {
+        if (token->retired.precaution && !token->joined)
+            token->retired.forget_at = now;
+    }
+}
+
+/* Its releaser, if one waits, has this answer. */
+static void report(struct arl_engine *engine, struct arl_token *token, enum arl_cause cause,
+                   enum arl_reason reason)
+{
+    if (token->retired.releaser != NULL)
+        arl_handle_end(engine, token->retired.releaser, cause, reason);
+    token->retired.releaser = NULL;
+}
+
+void arl_retire_releaser_due(struct arl_engine *engine, struct arl_handle *releaser, arl_ns now)
+{
+    struct arl_token *token = releaser->releasing;
+    bool had_error = token->retired.errors > 0;
+    /* Behind a burst it waits on: a program that ends after its releases must not leave keys behind. */
+    arl_ns later = arl_ns_min(arl_handle_backlog_deadline(engine, releaser, now),
+                              arl_ns_add(engine->outbox.progress_at, DEFER_RELEASE_AFTER));
+    bool queued = !had_error && !token->release.redirected && later > now;
+    bool timed_out =
+        releaser->limit == ARL_LIMIT_TIMEOUT && now - releaser->since > releaser->wait_timeout && !queued;
+    if (now >= releaser->deadline && !timed_out) /* K has expired in time, which is as good as released */
+        report(engine, token, ARL_DONE, 0);
+    else if (queued)
+        arl_timers_set(&engine->timers, &releaser->timer, arl_ns_min(later, releaser->deadline));
+    else if (now - releaser->since >= DEFER_RELEASE_AFTER)
+        report(engine, token, ARL_DEFERRED, 0);
+    else
+        report(engine, token,
+               had_error && engine->connected ? ARL_SERVER_ERROR : arl_engine_outage_cause(engine), 0);
+}
+
+static bool is_done(const struct arl_token *token, arl_ns now)
+{
+    if (token->main.state == ARL_UNANSWERED || token->release.state == ARL_UNANSWERED)
+        return false;
+    return now >= token->retired.forget_at ||
+           (token->next_at == ARL_NEVER && token->release.state == ARL_IDLE);
+}
+
+static void step_token(struct arl_engine *engine, struct arl_token *token, arl_ns now)
+{
+    if (token->retired.left_to_expire) {
+        if (token->main.state == ARL_IDLE)
+            arl_retire_free(engine, token);
+        return;
+    }
+    if (token->release.state == ARL_IDLE && token->next_at == ARL_NEVER) {
+        token->next_at = token->retired.repeat_at;
+        token->retired.repeat_at = ARL_NEVER;
+    }
+    if (is_done(token, now)) {
+        report(engine, token, ARL_DONE, 0);
+        arl_retire_free(engine, token);
+    } else if (token->release.state == ARL_IDLE && token->next_at <= now && arl_engine_may_send(engine)) {
+        bool queued = token->channel != 0 && engine->channel != 0 && !token->retired.release_first;
+        arl_outbox_add_as(&engine->outbox, &token->release, queued ? ARL_LEAVE : ARL_RELEASE,
+                          (enum arl_class)token->retired.class, now);
+        if (token->retired.class != ARL_CLASS_RELEASE && token->retired.preferred < PREFERRED_RETRIES) {
+            token->retired.preferred++;
+            arl_outbox_prefer(&engine->outbox, &token->release);
+        }
+        token->next_at = ARL_NEVER;
+    }
+}
+
+void arl_retire_step(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now)
+{
+    ARL_EACH (struct arl_token, token, &queue->retired)
+        step_token(engine, token, now);
+}
+
+arl_ns arl_retire_deadline(const struct arl_engine *engine, const struct arl_waitq *queue)
+{
+    arl_ns at = ARL_NEVER;
+    ARL_EACH (const struct arl_token, token, &queue->retired) {
+        if (arl_engine_may_send(engine))
+            at = arl_ns_min(at, token->next_at);
+        if (token->main.state != ARL_UNANSWERED && token->release.state != ARL_UNANSWERED)
+            at = arl_ns_min(at, token->retired.forget_at);
+    }
+    return at;
+}
+
+bool arl_retire_blocks_waiters(const struct arl_waitq *queue)
+{
+    ARL_EACH (const struct arl_token, token, &queue->retired) {
+        if (token->retired.resume != ARL_RESUME_NOW)
+            return true;
+    }
+    return false;
+}
+
+/* ---- answers ---- */
+
+/* Waiters may go on, after a pause where others are to find K free. */
+static void resume_waiters(struct arl_engine *engine, struct arl_token *token, bool back_off, arl_ns now)
+{
+    if (token->retired.resume == ARL_RESUME_NOW)
+        return;
+    token->retired.resume = ARL_RESUME_NOW;
+    if (back_off || token->retired.back_off)
+        token->queue->try_at = arl_ns_add(now, arl_backoff_poll(&engine->random, 0));
+}
+
+/* What became of the hold: `value` is a RELEASE's answer. Only the first one counts. */
+static void report_result(struct arl_engine *engine, struct arl_token *token, int64_t value)
+{
+    token->retired.early_retry = ARL_EARLY_RETRY_OFF;
+    bool lost = value != 1 && !token->retired.may_be_released && !engine->settings.repeats;
+    enum arl_reason reason = value == 0 ? ARL_TAKEN : ARL_DELETED;
+    engine->status.lost += lost && token->retired.was_held;
+    token->retired.was_held = false;
+    token->retired.may_be_released = true;
+    report(engine, token, lost ? ARL_NOT_OWNED : ARL_DONE, lost ? reason : 0);
+}
+
+static void on_release_reply(struct arl_engine *engine, struct arl_token *token, int64_t value, arl_ns now)
+{
+    const struct arl_token *successor = token->queue->token;
+    bool followed = successor != NULL && successor->main.state == ARL_UNANSWERED;
+    if (token->retired.has_successor && !followed && token->channel != 0)
+        token->next_at = now; /* K is free: a LEAVE serves the queue after all */
+    token->retired.release_first = token->retired.has_successor = false;
+    report_result(engine, token, value);
+    if (token->retired.resume == ARL_RESUME_AFTER_ANY)
+        resume_waiters(engine, token, false, now);
+    else if (value == 1 && token->retired.resume == ARL_RESUME_NOW && token->retired.errors > 0)
+        token->queue->try_at = now; /* they went on, and found K taken by it */
+}
+
+/* Its answers, as those of RELEASE: 1, 2, 3 are 1, 0, -1. */
+static void on_leave_reply(struct arl_engine *engine, struct arl_token *token, int64_t value, arl_ns now)
+{
+    if (value == 0) { /* it came upon a thousand dead ones */
+        token->next_at = now;
+        return;
+    }
+    report_result(engine, token, 2 - (value < 0 ? -value : value));
+    resume_waiters(engine, token, value < 0, now);
+}
+
+/* Its releaser, if one waits, may give up. */
+static void fail_releaser(struct arl_engine *engine, struct arl_token *token,
+                          const struct arl_failure *failure, arl_ns now)
+{
+    if (token->retired.releaser != NULL && arl_handle_gives_up(engine, token->retired.releaser, failure, now))
+        report(engine, token, failure->cause, 0);
+}
+
+/* The class of the command that follows an error reply. */
+static enum arl_class retry_class(const struct arl_token *token, enum arl_verb verb, enum arl_outcome outcome)
+{
+    if (token->retired.precaution)
+        return ARL_CLASS_CLEANUP;
+    if (verb == ARL_LEAVE && token->retired.errors == 0)
+        return ARL_CLASS_RELEASE; /* no retry: a plain RELEASE may work where the queue does not */
+    return outcome == ARL_PERMANENT_ERROR && token->retired.releaser == NULL ? ARL_CLASS_CLEANUP
+                                                                             : ARL_CLASS_RETRY;
+}
+
+/* How many retries are earned by one that was answered. `found`: K held the token. */
+static uint32_t retries_earned(const struct arl_token *token, bool found)
+{
+    if (found)
+        return 2;
+    if (token->retired.precaution)
+        return 0;                                /* then others probably are needless too */
+    return token->retired.release_first ? 1 : 2; /* its LEAVE may fail yet again */
+}
+
+/* K is to be free soon even so: after a LEAVE that failed a RELEASE, then a LEAVE again. */
+static void on_error_reply(struct arl_engine *engine, struct arl_token *token, enum arl_verb verb,
+                           enum arl_outcome outcome, arl_ns now)
+{
+    arl_ns repeat_at = arl_ns_add(now, arl_backoff_release(&engine->random, token->retired.errors));
+    if (token->retired.repeat_at != ARL_NEVER) /* not earlier than a cut demands (rule 4) */
+        repeat_at = arl_ns_max(repeat_at, token->retired.repeat_at);
+    token->retired.class = (uint8_t)retry_class(token, verb, outcome);
+    if (!token->joined) /* no retries once K has expired */
+        token->retired.forget_at = arl_ns_add(token->retired.expires_by, arl_lease_margin(token->ttl));
+    /* What passes is no reason for long pauses: it is to go out within a second after that. */
+    token->retired.errors +=
+        token->retired.errors <
+        (outcome == ARL_TRANSIENT_ERROR || outcome == ARL_STALE_CONNECTION ? 3 : UINT8_MAX);
+    token->retired.early_retry =
+        token->retired.early_retry == ARL_EARLY_RETRY_USED || token->retired.precaution
+            ? ARL_EARLY_RETRY_OFF
+            : ARL_EARLY_RETRY_ARMED;
+    engine->release_failed |= token->retired.early_retry == ARL_EARLY_RETRY_ARMED;
+    token->retired.may_be_released |= outcome == ARL_OUTCOME_UNKNOWN;
+    if (verb == ARL_LEAVE) {
+        token->retired.release_first = true;
+        token->next_at = now;
+        token->retired.repeat_at = repeat_at;
+        if (token->retired.resume == ARL_RESUME_AFTER_LEAVE)
+            token->retired.resume = ARL_RESUME_AFTER_ANY;
+        return;
+    }
+    token->retired.release_first = false;
+    token->next_at = repeat_at;
+    token->retired.repeat_at = ARL_NEVER;
+    if (token->retired.resume == ARL_RESUME_AFTER_ANY)
+        resume_waiters(engine, token, true, now);
+    const struct arl_failure failure = {
+        ARL_SERVER_ERROR, outcome != ARL_TRANSIENT_ERROR && outcome != ARL_STALE_CONNECTION, now, 0};
+    fail_releaser(engine, token, &failure, now);
+}
+
+/* At once: behind a proxy, the script's text would otherwise go to another key's server. */
+static void resend_with_script(struct arl_token *token, arl_ns now)
+{
+    token->retired.class = ARL_CLASS_RELEASE;
+    token->next_at = now;
+}
+
+void arl_retire_on_reply(struct arl_engine *engine, struct arl_token *token,
+                         const struct arl_request *request, enum arl_outcome outcome, int64_t value,
+                         arl_ns now)
+{
+    if (outcome == ARL_EXECUTED && (token->retired.errors > 0 || token->retired.precaution))
+        arl_budget_earn(&engine->outbox.budget,
+                        retries_earned(token, value == 1 || (request->verb == ARL_LEAVE && value == -1)));
+    if (outcome == ARL_NO_SCRIPT)
+        resend_with_script(token, now);
+    else if (outcome != ARL_EXECUTED)
+        on_error_reply(engine, token, (enum arl_verb)request->verb, outcome, now);
+    else if (request->verb == ARL_LEAVE)
+        on_leave_reply(engine, token, value, now);
+    else
+        on_release_reply(engine, token, value, now);
+}
+
+/* What was planned for later, for the sake of an earlier cut, comes once more. */
+static void release_now(struct arl_token *token, arl_ns now)
+{
+    if (token->next_at > now && token->next_at != ARL_NEVER)
+        token->retired.repeat_at = token->next_at;
+    token->next_at = now;
+}
+
+void arl_retire_retry_early(struct arl_waitq *queue, arl_ns now)
+{
+    ARL_EACH (struct arl_token, token, &queue->retired) {
+        if (token->retired.early_retry != ARL_EARLY_RETRY_ARMED || token->release.state != ARL_IDLE)
+            continue;
+        token->retired.early_retry = ARL_EARLY_RETRY_USED;
+        release_now(token, now);
+    }
+}
+
+/* ---- the connection ---- */
+
+void arl_retire_on_disconnect(struct arl_token *token, arl_ns now)
+{
+    token->retired.may_be_released |= token->release.number != 0;
+    token->retired.release_first = false;
+    release_now(token, now);
+    if (token->main.state == ARL_UNANSWERED) {
+        token->retired.repeat_at = arl_ns_add(now, SECOND_RELEASE_DELAY);
+        arl_retire_postpone_expiry(token, now);
+    }
+}
+
+void arl_retire_fail(struct arl_engine *engine, struct arl_waitq *queue, const struct arl_failure *failure,
+                     arl_ns now)
+{
+    ARL_EACH (struct arl_token, token, &queue->retired)
+        fail_releaser(engine, token, failure, now);
+}
