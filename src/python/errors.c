@@ -63,7 +63,8 @@ void errors_keep(struct session *s, uint32_t request, PyObject *error)
 
 void errors_expire(struct session *s, arl_ns now)
 {
-    if (s->errors == NULL || PyDict_GET_SIZE(s->errors) == 0 || (s->wanted && now < s->errors_expire_at))
+    if (s->errors == NULL || PyDict_GET_SIZE(s->errors) == 0 ||
+        (s->needs_connection && now < s->errors_expire_at))
         return;
     s->errors_expire_at = now + PRUNE_INTERVAL;
     prune(s);

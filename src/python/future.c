@@ -25,7 +25,7 @@ PyObject *future_wakeup_argument(struct awaitable *a, PyObject *callback)
 
 /* asyncio refers to its tasks weakly: the session owns what a task waits for, and with it the task. Else the collector
  * would take a waiting task that the program does not keep. */
-static void keep(struct awaitable *a)
+static void add_to_waiting(struct awaitable *a)
 {
     struct session *s = a->session;
 
@@ -85,7 +85,7 @@ PyObject *future_add_done_callback(PyObject *self, PyObject *const *args, Py_ssi
     if (a->context == NULL)
         return NULL;
     a->callback = Py_NewRef(args[0]);
-    keep(a);
+    add_to_waiting(a);
     Py_XSETREF(a->task, PyCFunction_Check(args[0]) ? Py_XNewRef(PyCFunction_GET_SELF(args[0]))
                         : PyMethod_Check(args[0])  ? Py_NewRef(PyMethod_GET_SELF(args[0]))
                                                    : NULL);

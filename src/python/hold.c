@@ -24,7 +24,7 @@ arl_ns hold_remaining(struct hold *hold)
     struct session *s;
     arl_ns now, left;
 
-    dispatch_notice_fork(hold->state);
+    dispatch_check_fork(hold->state);
     if (!hold->open || hold->handle == NULL)
         return 0;
     now = clock_now();
@@ -71,7 +71,7 @@ int hold_check_loop(struct hold *hold)
 {
     PyObject *key;
 
-    dispatch_notice_fork(hold->state);
+    dispatch_check_fork(hold->state);
     if (!hold->open || hold->handle == NULL || session_on_loop(hold->session))
         return 0;
     key = hold_key(hold);

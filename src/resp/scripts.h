@@ -13,25 +13,25 @@ struct resp_script {
 };
 
 /* The variable arguments of a command. Each is a one-byte placeholder in resp_verb.words. */
-enum resp_word {
-    WORD_SCRIPT = 1,
-    WORD_KEY,
-    WORD_QUEUE,
-    WORD_VALUE,
-    WORD_CHANNEL,
-    WORD_REPLICAS,
-    WORD_TERM_KEY,
-    WORD_TTL
+enum resp_argument {
+    ARG_SCRIPT = 1,
+    ARG_KEY,
+    ARG_QUEUE,
+    ARG_VALUE,
+    ARG_CHANNEL,
+    ARG_REPLICAS,
+    ARG_TERM_KEY,
+    ARG_TTL
 };
 
 struct resp_verb {
     const struct resp_script *script; /* NULL: a plain command */
-    const char *words;                /* the RESP template with placeholders; begins with "*N" */
+    const char *template;             /* the RESP template with placeholders; begins with "*N" */
     int64_t low, high;                /* inclusive range of a valid integer reply */
-    int64_t other_type;               /* the value to report if K is not a string, or RESP_NO_ANSWER */
+    int64_t other_type;               /* the value to report if K is not a string, or RESP_RETRY */
 };
 
-#define RESP_NO_ANSWER INT64_MIN /* retry the command: the script failed before it reached the queue */
+#define RESP_RETRY INT64_MIN /* retry the command: the script failed before it reached the queue */
 
 extern const struct resp_verb resp_verbs[ARL_VERBS];
 extern const struct resp_script resp_replicated_check, resp_legacy_term;

@@ -115,7 +115,7 @@ static uint32_t sum_of(uint32_t sum, const void *bytes, size_t length)
 }
 
 /* The elements must fill the list exactly, because its user trusts their lengths. */
-static uint32_t sum_of_list(const struct resp_answer *answer)
+static uint32_t sum_of_list(const struct resp_reply *answer)
 {
     size_t elements = 0;
     uint32_t length;
@@ -130,7 +130,7 @@ static uint32_t sum_of_list(const struct resp_answer *answer)
     return sum_of(0, answer->list, answer->list_length);
 }
 
-static void note(struct answers *answers, enum arl_verb verb, int item, const struct resp_answer *answer)
+static void note(struct answers *answers, enum arl_verb verb, int item, const struct resp_reply *answer)
 {
     const char *text = item == RESP_PUSH ? answer->key : answer->error;
     size_t length = item == RESP_PUSH ? answer->key_length : answer->error_length;
@@ -156,12 +156,12 @@ static void note(struct answers *answers, enum arl_verb verb, int item, const st
 
 static bool is_error(int rc)
 {
-    return rc == RESP_EPROTOCOL || rc == RESP_ECAP; /* memory is there, as far as we ask for it */
+    return rc == RESP_EPROTOCOL || rc == RESP_ELIMIT; /* memory is there, as far as we ask for it */
 }
 
 static void check_broken(struct resp_reader *reader, int rc)
 {
-    struct resp_answer answer;
+    struct resp_reply answer;
     FUZZ_CHECK(is_error(rc));
     FUZZ_CHECK(resp_feed(reader, "+OK\r\n", 5) == rc);
     FUZZ_CHECK(resp_read(reader, ARL_TRY, &answer) == rc);
@@ -180,7 +180,7 @@ static char *take_piece(const struct plan *plan, size_t at, size_t length)
 /* All that is there. 0 or the error. A calling thread parses plain bytes, and cannot handle what needs Python. */
 static int read_all(struct resp_reader *reader, const struct plan *plan, struct answers *answers, bool plain)
 {
-    struct resp_answer answer;
+    struct resp_reply answer;
     int rc;
     while ((rc = resp_read(reader, awaited(plan, answers->count), &answer)) > 0) {
         FUZZ_CHECK(!plain || (rc == RESP_REPLY && answer.error == NULL && answer.list_length == 0));
@@ -250,7 +250,7 @@ static void overfill(const struct plan *plan)
         rc = resp_feed(reader, piece, plan->piece);
         free(piece);
         fed += plan->piece;
-        FUZZ_CHECK(rc == (fed > RESP_BUFFER_MAX ? RESP_ECAP : 0));
+        FUZZ_CHECK(rc == (fed > RESP_BUFFER_MAX ? RESP_ELIMIT : 0));
     }
     check_broken(reader, rc);
     resp_reader_del(reader);

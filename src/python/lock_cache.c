@@ -9,11 +9,11 @@
 
 #define MAX_POSITIONAL 6 /* the seventh is `carry`, in one of the classes */
 #define MAX_PATTERN 32   /* pointers */
-#define MAX_KEPT 32      /* patterns */
+#define MAX_CACHED 32    /* patterns */
 #define MAX_KEY 512      /* characters; above that __init__ counts the bytes */
 
 /* A call of the class. Its pattern is what the settings depend on: types, names, and the other arguments. */
-struct making {
+struct constructor_call {
     PyObject *redis, *key, *carry;  /* the arguments that differ from lock to lock, borrowed */
     PyObject *pool;                 /* of the client, owned */
     PyObject *connection_class;     /* owned */
@@ -25,7 +25,7 @@ struct making {
 /* ---- what settings depend on ---- */
 
 /* Where the argument at this position, or of this name, belongs, if it differs from lock to lock; else NULL. */
-static PyObject **find(struct making *call, Py_ssize_t position, PyObject *name)
+static PyObject **find(struct constructor_call *call, Py_ssize_t position, PyObject *name)
 {
     if (name == NULL)
         return position == 0 ? &call->redis : position == 1 ? &call->key : NULL;
@@ -56,8 +56,8 @@ static PyObject *attribute(PyObject *object, PyObject *name)
 }
 
 /* False without an exception where __init__ must look at the arguments each time. */
-static bool read_call(struct making *call, struct module_state *state, PyObject *type, PyObject *const *args,
-                      Py_ssize_t positional, PyObject *keywords)
+static bool read_call(struct constructor_call *call, struct module_state *state, PyObject *type,
+                      PyObject *const *args, Py_ssize_t positional, PyObject *keywords)
 {
     Py_ssize_t count = positional + (keywords == NULL ? 0 : PyTuple_GET_SIZE(keywords));
 
@@ -94,23 +94,25 @@ static bool read_call(struct making *call, struct module_state *state, PyObject 
 enum { CACHED_OPTIONS, CACHED_PREFIX, CACHED_PATTERN };
 
 /* Borrowed, or NULL. */
-static PyObject *look_up(const struct module_state *state, const struct making *call)
+static PyObject *look_up(const struct module_state *state, const struct constructor_call *call)
 {
-    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(state->made); i++) {
-        PyObject *made = PyList_GET_ITEM(state->made, i), *pattern = PyTuple_GET_ITEM(made, CACHED_PATTERN);
+    for (Py_ssize_t i = 0; i < PyList_GET_SIZE(state->options_cache); i++) {
+        PyObject *entry = PyList_GET_ITEM(state->options_cache, i),
+                 *pattern = PyTuple_GET_ITEM(entry, CACHED_PATTERN);
 
         if ((size_t)PyTuple_GET_SIZE(pattern) == call->length &&
             memcmp(&PyTuple_GET_ITEM(pattern, 0), call->pattern, call->length * sizeof(PyObject *)) == 0)
-            return made;
+            return entry;
     }
     return NULL;
 }
 
 /* 0, or -1 with an exception. */
-static int keep(struct module_state *state, const struct making *call, const struct lock *lock)
+static int add_to_cache(struct module_state *state, const struct constructor_call *call,
+                        const struct lock *lock)
 {
     GUARD;
-    PyObject *pattern, *made;
+    PyObject *pattern, *entry;
     int result;
 
     if (lock->redis == NULL || lock->customized || state->test_double != NULL ||
@@ -119,12 +121,12 @@ static int keep(struct module_state *state, const struct making *call, const str
     pattern = PyTuple_New((Py_ssize_t)call->length);
     for (size_t i = 0; pattern != NULL && i < call->length; i++)
         PyTuple_SET_ITEM(pattern, i, Py_NewRef(call->pattern[i]));
-    made = Py_BuildValue("(ONN)", lock->options,
-                         PyUnicode_Substring(lock->name, 0, ((struct options *)lock->options)->prefix_length),
-                         pattern);
-    result = made == NULL ? -1 : PyList_Insert(state->made, 0, made);
-    Py_XDECREF(made);
-    return result < 0 ? -1 : PyList_SetSlice(state->made, MAX_KEPT, PY_SSIZE_T_MAX, NULL);
+    entry = Py_BuildValue(
+        "(ONN)", lock->options,
+        PyUnicode_Substring(lock->name, 0, ((struct options *)lock->options)->prefix_length), pattern);
+    result = entry == NULL ? -1 : PyList_Insert(state->options_cache, 0, entry);
+    Py_XDECREF(entry);
+    return result < 0 ? -1 : PyList_SetSlice(state->options_cache, MAX_CACHED, PY_SSIZE_T_MAX, NULL);
 }
 
 /* ---- constructing ---- */
@@ -144,25 +146,25 @@ static PyObject *name_of(PyObject *prefix, PyObject *key)
 }
 
 /* A lock with these settings; NULL without an exception where __init__ must look at the key. */
-static PyObject *make_alike(struct module_state *state, PyTypeObject *type, const struct making *call,
-                            PyObject *made)
+static PyObject *construct_from_cache(struct module_state *state, PyTypeObject *type,
+                                      const struct constructor_call *call, PyObject *entry)
 {
     PyObject *name;
     struct lock *lock = NULL;
 
-    Py_INCREF(made); /* finalizers may run below, and make locks too */
-    name = name_of(PyTuple_GET_ITEM(made, CACHED_PREFIX), call->key);
+    Py_INCREF(entry); /* finalizers may run below, and make locks too */
+    name = name_of(PyTuple_GET_ITEM(entry, CACHED_PREFIX), call->key);
     if (name != NULL)
         lock = (struct lock *)type->tp_alloc(type, 0);
     if (lock != NULL) {
         lock->state = state;
-        lock->options = Py_NewRef(PyTuple_GET_ITEM(made, CACHED_OPTIONS));
+        lock->options = Py_NewRef(PyTuple_GET_ITEM(entry, CACHED_OPTIONS));
         lock->name = Py_NewRef(name);
         lock->redis = Py_NewRef(call->redis);
         lock->carry = Py_NewRef(call->carry == NULL ? Py_None : call->carry);
     }
     Py_XDECREF(name);
-    Py_DECREF(made);
+    Py_DECREF(entry);
     return (PyObject *)lock;
 }
 
@@ -186,11 +188,11 @@ static bool init_is_plain(struct module_state *state, PyTypeObject *type)
            type->tp_new == type->tp_base->tp_new;
 }
 
-static PyObject *make(PyObject *type, PyObject *const *args, size_t nargsf, PyObject *keywords)
+static PyObject *construct_cached(PyObject *type, PyObject *const *args, size_t nargsf, PyObject *keywords)
 {
     struct module_state *state = state_of_type((PyTypeObject *)type);
-    struct making call = {.redis = NULL};
-    PyObject *made, *lock = NULL;
+    struct constructor_call call = {.redis = NULL};
+    PyObject *entry, *lock = NULL;
     bool readable;
 
     if (state == NULL || state_check(state) < 0)
@@ -199,13 +201,13 @@ static PyObject *make(PyObject *type, PyObject *const *args, size_t nargsf, PyOb
                read_call(&call, state, type, args, PyVectorcall_NARGS(nargsf), keywords);
     {
         GUARD;
-        made = readable ? look_up(state, &call) : NULL;
-        if (made != NULL)
-            lock = make_alike(state, (PyTypeObject *)type, &call, made);
+        entry = readable ? look_up(state, &call) : NULL;
+        if (entry != NULL)
+            lock = construct_from_cache(state, (PyTypeObject *)type, &call, entry);
     }
     if (lock == NULL && !PyErr_Occurred()) {
         lock = construct(type, args, nargsf, keywords);
-        if (lock != NULL && readable && made == NULL && keep(state, &call, (struct lock *)lock) < 0)
+        if (lock != NULL && readable && entry == NULL && add_to_cache(state, &call, (struct lock *)lock) < 0)
             Py_CLEAR(lock);
     }
     Py_XDECREF(call.execute);
@@ -223,6 +225,6 @@ PyObject *lock_cache_constructor(PyObject *module, PyObject *type)
     Py_XDECREF(init);
     if (result < 0)
         return NULL;
-    ((PyTypeObject *)type)->tp_vectorcall = make;
+    ((PyTypeObject *)type)->tp_vectorcall = construct_cached;
     Py_RETURN_NONE;
 }
