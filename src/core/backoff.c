@@ -6,12 +6,12 @@
 #define POLL_INCREASE (60 * ARL_MS)      /* the increase for each failed attempt after the second */
 #define POLL_MAX_INCREASE (400 * ARL_MS) /* the maximum total increase */
 /* Releases: the backoff after an error reply. Jitter shortens each by up to half. */
-#define RELEASE_BACKOFF_FIRST (50 * ARL_MS) /* the first backoff, which doubles with each error */
-#define RELEASE_BACKOFF_MAX (400 * ARL_MS)  /* the maximum backoff before RELEASE_BACKOFF_ERRORS errors */
-#define RELEASE_BACKOFF_ERRORS 100 /* errors (not transient ones) after which RELEASE_BACKOFF_FINAL applies */
-#define RELEASE_BACKOFF_FINAL (30 * ARL_SECOND) /* the backoff from then on */
+#define RELEASE_BACKOFF_FIRST (50 * ARL_MS)     /* doubles with each error */
+#define RELEASE_BACKOFF_MAX (400 * ARL_MS)      /* the limit of that doubling */
+#define RELEASE_BACKOFF_ERRORS 100              /* non-transient errors before the final backoff */
+#define RELEASE_BACKOFF_FINAL (30 * ARL_SECOND) /* applies from then on */
 
-/* splitmix64: one add and three mixes, every seed is good. */
+/* splitmix64, which accepts any seed. */
 static uint64_t next_random(struct arl_random *random)
 {
     uint64_t word = (random->state += UINT64_C(0x9E3779B97F4A7C15));
@@ -31,8 +31,8 @@ arl_ns arl_random_between(struct arl_random *random, arl_ns low, arl_ns high)
 arl_ns arl_backoff_schedule(struct arl_random *random, int64_t attempts, arl_ns low, arl_ns high)
 {
     arl_ns mean = low / 2 + high / 2, half = (high - low) / 2;
-    double growing =
-        attempts > 3 ? (double)(attempts - 3) * (double)(attempts - 2) / 2 : 0; /* 1 + 2 + .. + (tries - 3) */
+    /* 1 + 2 + .. + (attempts - 3) */
+    double growing = attempts > 3 ? (double)(attempts - 3) * (double)(attempts - 2) / 2 : 0;
     double total =
         (double)arl_ns_max(mean, ARL_MS) * (double)attempts + (double)mean * growing - (double)half;
     if (attempts <= 0)

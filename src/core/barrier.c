@@ -3,7 +3,7 @@
 #include "commands.h"
 
 #define MAX_TERM_MS (ARL_NEVER / 2 / ARL_MS) /* so that the arithmetic cannot overflow */
-#define SERVER_MS (ARL_MS / 100 * 99)        /* the least that a millisecond of the server's clock lasts */
+#define SERVER_MS (ARL_MS / 100 * 99)        /* minimum length of the server's millisecond */
 
 void arl_protect(struct arl_engine *engine, uint32_t replicas, arl_ns grace)
 {
@@ -84,7 +84,7 @@ bool arl_barrier_intercept(struct arl_engine *engine, struct arl_request *reques
     struct arl_token *token = ARL_OF(request, struct arl_token, main);
     if (!is_positive((enum arl_verb)request->verb, value) && (request->redirected || !serves_waiters(token)))
         return false;
-    if (request->redirected) { /* rule P5: the barrier says nothing about another server */
+    if (request->redirected) { /* rule P5: the barrier does not cover another server */
         const struct arl_verdict verdict = {.rejection = ARL_REDIRECTED, .request = request->number};
         arl_command_rejected(engine, token, &verdict, now);
     } else {
@@ -102,7 +102,7 @@ arl_ns arl_barrier_valid_from(const struct arl_engine *engine, const struct arl_
     return now - arl_ns_min(replies->term_ms, MAX_TERM_MS) * SERVER_MS;
 }
 
-/* Does the token's positive reply count? */
+/* Returns whether the token's positive reply counts. */
 static bool reply_counts(const struct arl_engine *engine, const struct arl_token *token, arl_ns valid_from)
 {
     arl_ns sent_at = token->main.sent_at;
@@ -119,7 +119,8 @@ static bool is_permanent(enum arl_outcome outcome)
     return outcome == ARL_PERMANENT_ERROR || outcome == ARL_OUTCOME_UNKNOWN;
 }
 
-/* Why replies of this batch do not count, for those that do not. ARL_OUTDATED: the server grants locks now. */
+/* Returns the verdict for this batch's rejected replies. ARL_OUTDATED means that the server grants locks
+ * now. */
 static struct arl_verdict explain(const struct arl_barrier *barrier, enum arl_outcome term_outcome,
                                   arl_ns valid_from, arl_ns now)
 {
@@ -141,7 +142,8 @@ static struct arl_verdict explain(const struct arl_barrier *barrier, enum arl_ou
     return verdict;
 }
 
-/* While the server grants no locks, K is taken by the first waiter's token, which looks like a holder's. */
+/* Records whether "K is taken" proves that there is a holder. While the server grants no locks, K has the
+ * first waiter's token, which looks like a holder's. */
 static void confirm_taken(struct arl_barrier *barrier, struct arl_waitq *queue,
                           const struct arl_verdict *verdict)
 {

@@ -28,7 +28,7 @@ static void check_holder(const struct arl_waitq *queue)
     assert(holder->state == ARL_GRANTED || holder->state == ARL_HELD);
     assert(holder->queue == queue && arl_link_alone(&holder->link));
     assert(queue->token != NULL && queue->token->state == ARL_TOKEN_HELD);
-    assert(queue->lease.ttl == holder->ttl); /* a renewal asks for what its holder wants */
+    assert(queue->lease.ttl == holder->ttl); /* a renewal requests the holder's TTL */
 }
 
 static void check_retired(const struct arl_engine *engine, const struct arl_waitq *queue, struct count *count)

@@ -13,7 +13,8 @@
 /* During an outage, release() logs a warning and returns after this, whatever K's TTL. The release continues
  * in the background. */
 #define DEFER_RELEASE_AFTER (10 * ARL_SECOND)
-/* So many retries of a token go first, or keys that keep failing would hold up one that failed briefly. */
+/* Retries of a token that go to the front of their class. Otherwise keys that keep failing would delay one
+ * that failed briefly. */
 #define PREFERRED_RETRIES 4
 
 void arl_retire_free(struct arl_engine *engine, struct arl_token *token)
@@ -25,7 +26,7 @@ void arl_retire_free(struct arl_engine *engine, struct arl_token *token)
     arl_mem_free(&engine->settings, token);
 }
 
-/* ---- leaving ---- */
+/* ---- retiring ---- */
 
 void arl_retire_postpone_expiry(struct arl_token *token, arl_ns now)
 {
@@ -34,7 +35,7 @@ void arl_retire_postpone_expiry(struct arl_token *token, arl_ns now)
     token->retired.forget_at = arl_ns_max(token->retired.forget_at, at);
     token->retired.expires_by = arl_ns_max(token->retired.expires_by, arl_ns_add(now, longest));
     if (token->release.state == ARL_IDLE && token->next_at == ARL_NEVER)
-        token->next_at = now; /* it was answered first: one that was redirected may have come after it */
+        token->next_at = now; /* release again: a redirected command may have arrived after the release */
 }
 
 static void mark_retired(struct arl_engine *engine, struct arl_waitq *queue, struct arl_token *token,
@@ -62,7 +63,7 @@ struct arl_token *arl_retire(struct arl_engine *engine, struct arl_waitq *queue,
     }
     bool leased = token->state == ARL_TOKEN_HELD;
     mark_retired(engine, queue, token, now);
-    if (leased) { /* the lease knows better: it may be nearly over, or extended far beyond the ttl */
+    if (leased) { /* the lease is more exact: it may be nearly over, or extended far beyond the TTL */
         token->retired.expires_by = arl_ns_add(now, arl_lease_max_key_ttl(&queue->lease, now));
         token->retired.forget_at = arl_ns_max(token->retired.forget_at, token->retired.expires_by);
     }
@@ -77,7 +78,7 @@ void arl_retire_after_error(struct arl_engine *engine, struct arl_waitq *queue, 
         return;
     token->retired.precaution = true;
     token->retired.class = ARL_CLASS_CLEANUP;
-    token->retired.resume = ARL_RESUME_NOW; /* its turn may be far away */
+    token->retired.resume = ARL_RESUME_NOW; /* the retry budget may delay this release for long */
 }
 
 void arl_retire_without_release(struct arl_engine *engine, struct arl_waitq *queue, arl_ns now)
@@ -136,7 +137,7 @@ void arl_retire_drop_precautions(struct arl_waitq *queue, arl_ns now)
     }
 }
 
-/* Its releaser, if one waits, has this answer. */
+/* Ends the token's releasing handle, if any, with this result. */
 static void report(struct arl_engine *engine, struct arl_token *token, enum arl_cause cause,
                    enum arl_reason reason)
 {
@@ -149,13 +150,13 @@ void arl_retire_releaser_due(struct arl_engine *engine, struct arl_handle *relea
 {
     struct arl_token *token = releaser->releasing;
     bool had_error = token->retired.errors > 0;
-    /* Behind a burst it waits on: a program that ends after its releases must not leave keys behind. */
+    /* Keep waiting behind a burst: a program that exits after its releases must not leave keys behind. */
     arl_ns later = arl_ns_min(arl_handle_backlog_deadline(engine, releaser, now),
                               arl_ns_add(engine->outbox.progress_at, DEFER_RELEASE_AFTER));
     bool queued = !had_error && !token->release.redirected && later > now;
     bool timed_out =
         releaser->limit == ARL_LIMIT_TIMEOUT && now - releaser->since > releaser->wait_timeout && !queued;
-    if (now >= releaser->deadline && !timed_out) /* K has expired in time, which is as good as released */
+    if (now >= releaser->deadline && !timed_out) /* K's expiry counts as a release */
         report(engine, token, ARL_DONE, 0);
     else if (queued)
         arl_timers_set(&engine->timers, &releaser->timer, arl_ns_min(later, releaser->deadline));
@@ -227,9 +228,9 @@ bool arl_retire_blocks_waiters(const struct arl_waitq *queue)
     return false;
 }
 
-/* ---- answers ---- */
+/* ---- replies ---- */
 
-/* Waiters may go on, after a pause where others are to find K free. */
+/* Lets the waiters proceed, after a backoff if other processes should find K free. */
 static void resume_waiters(struct arl_engine *engine, struct arl_token *token, bool back_off, arl_ns now)
 {
     if (token->retired.resume == ARL_RESUME_NOW)
@@ -239,7 +240,8 @@ static void resume_waiters(struct arl_engine *engine, struct arl_token *token, b
         token->queue->try_at = arl_ns_add(now, arl_backoff_poll(&engine->random, 0));
 }
 
-/* What became of the hold: `value` is a RELEASE's answer. Only the first one counts. */
+/* Reports the result of the release; `value` is a reply to RELEASE. Only the first reply can report a
+ * loss. */
 static void report_result(struct arl_engine *engine, struct arl_token *token, int64_t value)
 {
     token->retired.early_retry = ARL_EARLY_RETRY_OFF;
@@ -256,19 +258,19 @@ static void on_release_reply(struct arl_engine *engine, struct arl_token *token,
     const struct arl_token *successor = token->queue->token;
     bool followed = successor != NULL && successor->main.state == ARL_UNANSWERED;
     if (token->retired.has_successor && !followed && token->channel != 0)
-        token->next_at = now; /* K is free: a LEAVE serves the queue after all */
+        token->next_at = now; /* no TRY followed, so a LEAVE must serve the queue */
     token->retired.release_first = token->retired.has_successor = false;
     report_result(engine, token, value);
     if (token->retired.resume == ARL_RESUME_AFTER_ANY)
         resume_waiters(engine, token, false, now);
     else if (value == 1 && token->retired.resume == ARL_RESUME_NOW && token->retired.errors > 0)
-        token->queue->try_at = now; /* they went on, and found K taken by it */
+        token->queue->try_at = now; /* the waiters are backing off because of this token */
 }
 
-/* Its answers, as those of RELEASE: 1, 2, 3 are 1, 0, -1. */
+/* LEAVE's replies 1, 2 and 3 correspond to RELEASE's 1, 0 and -1. */
 static void on_leave_reply(struct arl_engine *engine, struct arl_token *token, int64_t value, arl_ns now)
 {
-    if (value == 0) { /* it came upon a thousand dead ones */
+    if (value == 0) { /* the script reached its limit of dead waiters to skip */
         token->next_at = now;
         return;
     }
@@ -276,7 +278,7 @@ static void on_leave_reply(struct arl_engine *engine, struct arl_token *token, i
     resume_waiters(engine, token, value < 0, now);
 }
 
-/* Its releaser, if one waits, may give up. */
+/* Ends the token's releasing handle if that gives up after this failure. */
 static void fail_releaser(struct arl_engine *engine, struct arl_token *token,
                           const struct arl_failure *failure, arl_ns now)
 {
@@ -284,38 +286,40 @@ static void fail_releaser(struct arl_engine *engine, struct arl_token *token,
         report(engine, token, failure->cause, 0);
 }
 
-/* The class of the command that follows an error reply. */
+/* Returns the priority class of the command that follows an error reply. */
 static enum arl_class retry_class(const struct arl_token *token, enum arl_verb verb, enum arl_outcome outcome)
 {
     if (token->retired.precaution)
         return ARL_CLASS_CLEANUP;
     if (verb == ARL_LEAVE && token->retired.errors == 0)
-        return ARL_CLASS_RELEASE; /* no retry: a plain RELEASE may work where the queue does not */
+        return ARL_CLASS_RELEASE; /* not a retry: a plain RELEASE may work where the queue does not */
     return outcome == ARL_PERMANENT_ERROR && token->retired.releaser == NULL ? ARL_CLASS_CLEANUP
                                                                              : ARL_CLASS_RETRY;
 }
 
-/* How many retries are earned by one that was answered. `found`: K held the token. */
+/* Returns how many retries a successful retry earns. `found`: K had the token. */
 static uint32_t retries_earned(const struct arl_token *token, bool found)
 {
     if (found)
         return 2;
     if (token->retired.precaution)
-        return 0;                                /* then others probably are needless too */
-    return token->retired.release_first ? 1 : 2; /* its LEAVE may fail yet again */
+        return 0;                                /* the other precautions are probably needless too */
+    return token->retired.release_first ? 1 : 2; /* its LEAVE may fail again */
 }
 
-/* K is to be free soon even so: after a LEAVE that failed a RELEASE, then a LEAVE again. */
+/* Schedules the retry. A failed LEAVE is followed by a RELEASE, which frees K quickly, and then by another
+ * LEAVE. */
 static void on_error_reply(struct arl_engine *engine, struct arl_token *token, enum arl_verb verb,
                            enum arl_outcome outcome, arl_ns now)
 {
     arl_ns repeat_at = arl_ns_add(now, arl_backoff_release(&engine->random, token->retired.errors));
-    if (token->retired.repeat_at != ARL_NEVER) /* not earlier than a cut demands (rule 4) */
+    if (token->retired.repeat_at != ARL_NEVER) /* not before the second release after a disconnect (rule 4) */
         repeat_at = arl_ns_max(repeat_at, token->retired.repeat_at);
     token->retired.class = (uint8_t)retry_class(token, verb, outcome);
     if (!token->joined) /* no retries once K has expired */
         token->retired.forget_at = arl_ns_add(token->retired.expires_by, arl_lease_margin(token->ttl));
-    /* What passes is no reason for long pauses: it is to go out within a second after that. */
+    /* Transient errors keep the backoff short, so that the release is sent within a second of the
+     * recovery. */
     token->retired.errors +=
         token->retired.errors <
         (outcome == ARL_TRANSIENT_ERROR || outcome == ARL_STALE_CONNECTION ? 3 : UINT8_MAX);
@@ -343,7 +347,7 @@ static void on_error_reply(struct arl_engine *engine, struct arl_token *token, e
     fail_releaser(engine, token, &failure, now);
 }
 
-/* At once: behind a proxy, the script's text would otherwise go to another key's server. */
+/* Resends at once. Behind a proxy, the script's text would otherwise go to another key's server. */
 static void resend_with_script(struct arl_token *token, arl_ns now)
 {
     token->retired.class = ARL_CLASS_RELEASE;
@@ -367,7 +371,8 @@ void arl_retire_on_reply(struct arl_engine *engine, struct arl_token *token,
         on_release_reply(engine, token, value, now);
 }
 
-/* What was planned for later, for the sake of an earlier cut, comes once more. */
+/* Makes the release due now. One that was scheduled for later, because of an earlier disconnect, is still
+ * sent. */
 static void release_now(struct arl_token *token, arl_ns now)
 {
     if (token->next_at > now && token->next_at != ARL_NEVER)

@@ -8,8 +8,8 @@
 #define GAP_MIN (4 * ARL_MS)
 #define GAP_MAX (100 * ARL_MS)
 #define GAP_SHARE 25 /* the gaps take one part in this many of the time */
-/* Expected overrun of a gap: ARL_TIMER_SLACK, and the resolution of the loop's timers. It counts toward the share
- * unless local tasks are waiting. */
+/* Expected overrun of a gap: ARL_TIMER_SLACK, and the resolution of the loop's timers. It counts toward the
+ * share unless local tasks are waiting. */
 #define GAP_OVERRUN (3 * ARL_MS)
 /* Tasks that a slice is assumed to serve, until one has been measured. */
 #define ASSUMED_HOLDS 4
@@ -66,7 +66,8 @@ arl_ns arl_slice_gap(const struct arl_slice *slice, bool backlog, struct arl_ran
 {
     arl_ns share = (now - slice->began_at) / GAP_SHARE;
     arl_ns gap = arl_ns_min(arl_ns_max(share, GAP_MIN), GAP_MAX);
-    /* With a backlog K never falls free by itself, so pollers get the overrun on top of their share. */
+    /* With a backlog K is never free between holds, so polling clients get the overrun on top of their
+     * share. */
     arl_ns charged = backlog ? gap : gap + GAP_OVERRUN;
     return arl_random_between(random, 0, charged - 1) < share ? gap : 0;
 }

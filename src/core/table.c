@@ -6,13 +6,14 @@
 
 #define SIZE_MIN 16u
 
-/* FNV-1a over 64 bits with a seed, folded: short keys, chains checked by length and memcmp. */
+/* Seeded 64-bit FNV-1a, mixed and reduced to 32 bits. Keys are usually short, and lookups compare them in
+ * full. */
 static uint32_t hash_of(uint64_t seed, const char *key, size_t key_length)
 {
     uint64_t hash = UINT64_C(0xCBF29CE484222325) ^ seed;
     for (size_t i = 0; i < key_length; i++)
         hash = (hash ^ (unsigned char)key[i]) * UINT64_C(0x100000001B3);
-    hash ^= hash >> 29; /* the low bits choose the bucket: let the seed reach them */
+    hash ^= hash >> 29; /* mix, so that the seed affects the bits that select the bucket */
     hash *= UINT64_C(0xBF58476D1CE4E5B9);
     return (uint32_t)(hash >> 32);
 }
@@ -61,7 +62,7 @@ int arl_table_add(struct arl_table *table, const struct arl_settings *settings, 
         uint32_t size = table->size == 0 ? SIZE_MIN : table->size * 2;
         int error = size > table->size ? resize(table, settings, size) : 0;
         if (error != 0 && table->size == 0)
-            return error; /* a full table only has longer chains */
+            return error; /* only the first allocation must succeed; later, chains just grow */
     }
     slot->hash = hash_of(table->seed, slot->key, slot->key_length);
     slot->next = *bucket(table, slot->hash);
@@ -78,7 +79,7 @@ void arl_table_remove(struct arl_table *table, const struct arl_settings *settin
     *place = slot->next;
     table->count--;
     if (table->size > SIZE_MIN && table->count < table->size / 8)
-        (void)resize(table, settings, table->size / 2); /* no memory: it stays sparse */
+        (void)resize(table, settings, table->size / 2); /* if out of memory, the table stays sparse */
 }
 
 void arl_table_free(struct arl_table *table, const struct arl_settings *settings)

@@ -2,7 +2,7 @@
 
 #include "mem.h"
 
-#define MAX_IDLE_CAPACITY 64u /* nodes whose room is kept when all are gone */
+#define MAX_IDLE_CAPACITY 64u /* the largest heap that is kept without reservations */
 
 int arl_timers_reserve(struct arl_timers *timers, const struct arl_settings *settings)
 {

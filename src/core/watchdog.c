@@ -1,5 +1,5 @@
-/* watchdog.c - which leases another thread renews while the loop is blocked. It changes leases only: what
- * follows is the loop's to find out. */
+/* watchdog.c - selects the leases that the watchdog thread renews while the loop is blocked, and records the
+ * results. It changes only leases; the loop handles the consequences when it runs again. */
 #include <string.h>
 
 #include "barrier.h"
@@ -7,12 +7,12 @@
 arl_ns arl_overdue(struct arl_engine *engine, arl_ns now, struct arl_command *out)
 {
     arl_ns next = ARL_NEVER;
-    if (now < engine->overdue_from) /* the owner asks after each input, whatever is held */
+    if (now < engine->overdue_from) /* fast path: this is called after every input */
         return engine->overdue_from;
     for (uint32_t i = engine->table.count; i > 0; i--) {
         struct arl_link *link = arl_list_pop(&engine->queues);
         struct arl_waitq *queue = ARL_OF(link, struct arl_waitq, link);
-        arl_list_push(&engine->queues, link); /* so that the next call begins behind it */
+        arl_list_push(&engine->queues, link); /* so that the next call starts after it */
         if (queue->holder == NULL)
             continue;
         arl_ns at = arl_lease_overdue_at(&queue->lease, queue->holder->stall_limit, now);
@@ -38,7 +38,7 @@ arl_ns arl_overdue(struct arl_engine *engine, arl_ns now, struct arl_command *ou
     return engine->overdue_from = next;
 }
 
-/* Rule P5: the standby's renewals need a barrier too. */
+/* Rule P5: the watchdog thread's renewals need a barrier too. */
 static bool reply_counts(const struct arl_engine *engine, const struct arl_command *command,
                          const struct arl_barrier_replies *barrier, arl_ns now)
 {
@@ -54,7 +54,7 @@ void arl_renewed(struct arl_engine *engine, const struct arl_command *command, e
     struct arl_waitq *queue = slot != NULL ? ARL_OF(slot, struct arl_waitq, slot) : NULL;
     if (queue == NULL || queue->holder == NULL ||
         memcmp(queue->token->id, command->token, ARL_TOKEN_SIZE) != 0)
-        return; /* lost or left meanwhile: no answer revives it */
+        return; /* lost or released meanwhile, which no reply can undo */
     bool positive = outcome == ARL_EXECUTED && (command->verb == ARL_CHECK ? value > 0 : value == 1);
     if (positive && !reply_counts(engine, command, barrier, now)) {
         arl_lease_watchdog_rejected(&queue->lease, now);
@@ -64,7 +64,7 @@ void arl_renewed(struct arl_engine *engine, const struct arl_command *command, e
         engine->status.standby_renewals++;
         arl_lease_confirm(&queue->lease, command->sent_at, ttl, false, &engine->random, now);
         engine->overdue_from = now;
-    } else if (outcome == ARL_EXECUTED) { /* over, as far as anybody asks: arl_remaining finds it so */
+    } else if (outcome == ARL_EXECUTED) { /* lost: the next arl_remaining or arl_step reports it */
         arl_lease_end(&queue->lease, value == 0 ? ARL_TAKEN : ARL_DELETED, now);
     } else if (outcome != ARL_OUTCOME_UNKNOWN) {
         arl_lease_end(&queue->lease, ARL_RENEWAL_FAILED, ARL_NEVER);

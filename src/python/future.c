@@ -1,4 +1,4 @@
-/* An awaitable as the future that it yields: what asyncio.Task, in C and in Python, asks of it. */
+/* The part of the future protocol that asyncio.Task uses, in both its C and its Python implementation. */
 #include "python/future.h"
 
 #include <string.h>
@@ -7,8 +7,8 @@
 
 /* ---- the callback ---- */
 
-/* A task's own wake-up takes the result of a future of asyncio's without calling a method of it, and looks at
- * nothing else: it gets one that is done. Anybody else gets the awaitable itself. */
+/* A C task's wakeup callback reads the result of an asyncio.Future without a method call, and uses nothing
+ * else of it, so it gets a shared future that is done. Any other callback gets the awaitable itself. */
 PyObject *future_wakeup_argument(struct awaitable *a, PyObject *callback)
 {
     PyTypeObject *task = (PyTypeObject *)a->session->state->task_type;
@@ -23,8 +23,8 @@ PyObject *future_wakeup_argument(struct awaitable *a, PyObject *callback)
                                                                                       : (PyObject *)a;
 }
 
-/* asyncio refers to its tasks weakly: the session owns what a task waits for, and with it the task. Else the collector
- * would take a waiting task that the program does not keep. */
+/* asyncio references its tasks weakly, so the session owns the awaitable, and through it the task. Otherwise
+ * a waiting task that the program does not reference would be garbage-collected. */
 static void add_to_waiting(struct awaitable *a)
 {
     struct session *s = a->session;
@@ -102,7 +102,7 @@ PyObject *future_done(PyObject *self, PyObject *Py_UNUSED(unused))
     return PyBool_FromLong(AWAITABLE(self)->woken || AWAITABLE(self)->cancelled);
 }
 
-/* True where the task will hear of it, as asyncio.Future's. */
+/* Returns True if the task will receive the cancellation, like asyncio.Future.cancel. */
 PyObject *future_cancel(PyObject *self, PyObject *args, PyObject *kwargs)
 {
     GUARD;
@@ -121,7 +121,7 @@ PyObject *future_cancel(PyObject *self, PyObject *args, PyObject *kwargs)
     Py_RETURN_TRUE;
 }
 
-/* Asked by a task that was woken. What the call gives is the coroutine's to say. */
+/* Called by a task that was woken. The call's own result comes from send(). */
 PyObject *future_result(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     GUARD;

@@ -27,8 +27,8 @@ bool hold_shares_owner(const struct hold *hold, const struct hold *other);
 /* Returns 0, or -1 with RuntimeError if the hold is held on an event loop other than the running one. */
 int hold_check_loop(struct hold *hold);
 
-/* Points want->key at the key's bytes. Returns a new reference to the object that owns them, or NULL with an
- * exception. */
+/* Points options->key at the key's bytes. Returns a new reference to the object that owns them, or NULL with
+ * an exception. */
 PyObject *hold_encode_key(const struct hold *hold, const struct session *s,
                           struct arl_acquire_options *options);
 

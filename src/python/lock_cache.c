@@ -12,7 +12,7 @@
 #define MAX_CACHED 32    /* patterns */
 #define MAX_KEY 512      /* characters; above that __init__ counts the bytes */
 
-/* A call of the class. Its pattern is what the settings depend on: types, names, and the other arguments. */
+/* A call of the class. Its pattern is what the options depend on: types, names, and the other arguments. */
 struct constructor_call {
     PyObject *redis, *key, *carry;  /* the arguments that differ from lock to lock, borrowed */
     PyObject *pool;                 /* of the client, owned */
@@ -22,9 +22,10 @@ struct constructor_call {
     size_t length;                  /* of the pattern */
 };
 
-/* ---- what settings depend on ---- */
+/* ---- what the options depend on ---- */
 
-/* Where the argument at this position, or of this name, belongs, if it differs from lock to lock; else NULL. */
+/* Returns the field for the argument with this position or name, or NULL unless it differs from lock to
+ * lock. */
 static PyObject **find(struct constructor_call *call, Py_ssize_t position, PyObject *name)
 {
     if (name == NULL)
@@ -37,14 +38,14 @@ static PyObject **find(struct constructor_call *call, Py_ssize_t position, PyObj
     return PyUnicode_CompareWithASCIIString(name, "carry") == 0 ? &call->carry : NULL;
 }
 
-/* Does it always mean the same? */
+/* Returns whether the value is immutable, so that its identity can be part of a pattern. */
 static bool is_constant(PyObject *value)
 {
     return value == Py_None || PyBool_Check(value) || PyLong_CheckExact(value) || PyFloat_CheckExact(value) ||
            PyUnicode_CheckExact(value);
 }
 
-/* New reference; None where there is no such attribute: a cluster's client has no pool of its own. */
+/* Returns a new reference, or None if there is no such attribute: a cluster client has no pool. */
 static PyObject *attribute(PyObject *object, PyObject *name)
 {
     PyObject *value = PyObject_GetAttr(object, name);
@@ -55,7 +56,7 @@ static PyObject *attribute(PyObject *object, PyObject *name)
     return Py_NewRef(Py_None);
 }
 
-/* False without an exception where __init__ must look at the arguments each time. */
+/* Fills in `call`. Returns false, without an exception, if __init__ must check the arguments each time. */
 static bool read_call(struct constructor_call *call, struct module_state *state, PyObject *type,
                       PyObject *const *args, Py_ssize_t positional, PyObject *keywords)
 {
@@ -93,7 +94,7 @@ static bool read_call(struct constructor_call *call, struct module_state *state,
 
 enum { CACHED_OPTIONS, CACHED_PREFIX, CACHED_PATTERN };
 
-/* Borrowed, or NULL. */
+/* Returns the call's cache entry (borrowed), or NULL. */
 static PyObject *look_up(const struct module_state *state, const struct constructor_call *call)
 {
     for (Py_ssize_t i = 0; i < PyList_GET_SIZE(state->options_cache); i++) {
@@ -107,7 +108,7 @@ static PyObject *look_up(const struct module_state *state, const struct construc
     return NULL;
 }
 
-/* 0, or -1 with an exception. */
+/* Returns 0, or -1 with an exception. */
 static int add_to_cache(struct module_state *state, const struct constructor_call *call,
                         const struct lock *lock)
 {
@@ -116,7 +117,7 @@ static int add_to_cache(struct module_state *state, const struct constructor_cal
     int result;
 
     if (lock->redis == NULL || lock->customized || state->test_double != NULL ||
-        PyObject_HasAttrString(call->pool, "is_master")) /* a pool of Sentinel's, perhaps one of replicas */
+        PyObject_HasAttrString(call->pool, "is_master")) /* a Sentinel pool, perhaps for replicas */
         return 0;
     pattern = PyTuple_New((Py_ssize_t)call->length);
     for (size_t i = 0; pattern != NULL && i < call->length; i++)
@@ -131,7 +132,7 @@ static int add_to_cache(struct module_state *state, const struct constructor_cal
 
 /* ---- constructing ---- */
 
-/* The whole key on the server, new reference, or NULL without an exception. */
+/* Returns a new reference to the key with its prefix, or NULL without an exception. */
 static PyObject *name_of(PyObject *prefix, PyObject *key)
 {
     PyObject *name = NULL;
@@ -145,14 +146,14 @@ static PyObject *name_of(PyObject *prefix, PyObject *key)
     return name;
 }
 
-/* A lock with these settings; NULL without an exception where __init__ must look at the key. */
+/* Creates a lock from a cache entry. Returns NULL without an exception if __init__ must check the key. */
 static PyObject *construct_from_cache(struct module_state *state, PyTypeObject *type,
                                       const struct constructor_call *call, PyObject *entry)
 {
     PyObject *name;
     struct lock *lock = NULL;
 
-    Py_INCREF(entry); /* finalizers may run below, and make locks too */
+    Py_INCREF(entry); /* finalizers may run below, and create locks too */
     name = name_of(PyTuple_GET_ITEM(entry, CACHED_PREFIX), call->key);
     if (name != NULL)
         lock = (struct lock *)type->tp_alloc(type, 0);
@@ -168,7 +169,7 @@ static PyObject *construct_from_cache(struct module_state *state, PyTypeObject *
     return (PyObject *)lock;
 }
 
-/* As `type(...)` does it: __new__, then __init__. */
+/* Calls __new__ and then __init__, like `type(...)`. */
 static PyObject *construct(PyObject *type, PyObject *const *args, size_t nargsf, PyObject *keywords)
 {
     PyObject *call = PyObject_GetAttrString(type, "__call__"), *lock;
@@ -178,7 +179,8 @@ static PyObject *construct(PyObject *type, PyObject *const *args, size_t nargsf,
     return lock;
 }
 
-/* Has the class the __init__ that it was defined with, and no __new__? unittest.mock may have put others in their place. */
+/* Returns whether the class has its original __init__ and no __new__. unittest.mock may have replaced
+ * them. */
 static bool init_is_plain(struct module_state *state, PyTypeObject *type)
 {
     PyObject *init = attribute((PyObject *)type, state->str_init);

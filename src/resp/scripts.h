@@ -12,7 +12,7 @@ struct resp_script {
     const char *sha1; /* the text's SHA1 in lower-case hexadecimal, sent by EVALSHA */
 };
 
-/* The variable arguments of a command. Each is a one-byte placeholder in resp_verb.words. */
+/* The variable arguments of a command. Each is a one-byte placeholder in resp_verb.template. */
 enum resp_argument {
     ARG_SCRIPT = 1,
     ARG_KEY,
