@@ -11,7 +11,7 @@ from support.servers import running_server
 from aioredlock_c import Lock, aclose, protect_locks, sync
 
 UNPROTECTED = "locks are not protected"
-SLOW_REPLICAS = "locks are neither granted nor renewed"  # a new replica may acknowledge late
+SLOW_REPLICAS = "locks are neither granted nor renewed"  # on a busy machine, a replica may miss a WAIT
 
 
 @pytest.fixture

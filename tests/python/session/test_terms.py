@@ -10,7 +10,7 @@ import redis
 import redis.asyncio
 from support.clusters import call, running_cluster
 from support.exclusion import assert_exclusive
-from support.protected import SlowLink, await_replicas, end_grace_period, replicated, suspended
+from support.protected import QUICK_SYNC, SlowLink, await_replicas, end_grace_period, replicated, suspended
 from support.servers import HOST, running_server
 from support.waiting import aeventually, eventually
 
@@ -18,19 +18,21 @@ from aioredlock_c import Lock, protect_locks, stats, sync
 from aioredlock_c._keys import TERM_KEY, cluster_term_key
 from aioredlock_c._session.term_key import term_command
 
-QUICK_SYNC = "--repl-diskless-sync", "no"
-
 
 def grants_at_once(server, replicas):
-    """Tell whether a new process gets a free lock in one attempt, or the error of a grace period."""
+    """Tell whether a new process gets a free lock without waiting, or the error of a grace period."""
     with redis.Redis(host=HOST, port=server.port) as client:
         protect_locks(client, replicas=replicas, grace=600)
-        try:
-            with sync.Lock(client, f"job-{time.monotonic_ns()}", blocking=False):
-                return True
-        except redis.ResponseError as error:
-            assert "grace period" in str(error)
-            return False
+        for _ in range(10):
+            try:
+                with sync.Lock(client, f"job-{time.monotonic_ns()}", blocking=False):
+                    return True
+            except redis.ResponseError as error:
+                if "grace period" in str(error):
+                    return False
+                # A replica that is not scheduled for 500 ms misses the WAIT, which says nothing about the term.
+                assert "too few replicas" in str(error)
+    pytest.fail("the replicas do not acknowledge")
 
 
 def replication_id(server):
@@ -70,7 +72,8 @@ def test_a_replica_that_returns_begins_a_term(server_kind):
 
 @pytest.mark.mutual_exclusion
 def test_a_term_that_began_with_a_backup_ends_with_the_first_replica(any_server):
-    with running_server(any_server.kind, *QUICK_SYNC) as primary, running_server(any_server.kind) as replica:
+    kind = any_server.kind
+    with running_server(kind, *QUICK_SYNC) as primary, running_server(kind, *QUICK_SYNC) as replica:
         with backup_of(primary):
             end_grace_period(primary)
         follow(replica, primary)
@@ -208,7 +211,7 @@ def test_a_patient_waiter_gets_its_lock_from_slow_replicas(server_kind):
 
     with (
         running_server(server_kind, *QUICK_SYNC) as primary,
-        running_server(server_kind) as replica,
+        running_server(server_kind, *QUICK_SYNC) as replica,
         SlowLink(primary) as line,
     ):
         follow(replica, line)

@@ -10,6 +10,9 @@ from support.looped import Looped
 from support.servers import running_server
 from support.waiting import eventually
 
+# A primary delays a diskless transfer by 5 s, and Valkey 9 takes 1 s to notice a snapshot that it has saved to disk.
+QUICK_SYNC = "--repl-diskless-sync", "no", "--repl-diskless-load", "swapdb"
+
 
 def end_grace_period(server, key="arl-term:v2"):
     """Record that the server has been the primary for an hour."""
@@ -21,6 +24,8 @@ def end_grace_period(server, key="arl-term:v2"):
 
 def await_replicas(primary, count):
     """Wait until so many replicas acknowledge writes."""
+    # Writes have no offset before the first replica attaches, so WAIT would count one that is still loading.
+    eventually(lambda: primary.admin().info("replication")["connected_slaves"] >= count, 30)
     pipeline = primary.admin().pipeline(transaction=False)
     eventually(lambda: pipeline.set("probe", "").delete("probe").wait(count, 100).execute()[-1] >= count, 30)
 
@@ -28,7 +33,7 @@ def await_replicas(primary, count):
 @contextlib.contextmanager
 def replicated(kind):
     """Start a primary, whose grace period is over, and its replica."""
-    with running_server(kind, "--repl-diskless-sync", "no") as primary, running_server(kind) as replica:
+    with running_server(kind, *QUICK_SYNC) as primary, running_server(kind, *QUICK_SYNC) as replica:
         replica.admin().replicaof(primary.host, primary.port)
         await_replicas(primary, 1)
         end_grace_period(primary)
