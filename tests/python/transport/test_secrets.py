@@ -66,7 +66,7 @@ def refused(words: list[bytes]) -> bytes:
 async def acquire(server: ScriptedServer, **login: Any) -> None:
     client = redis.asyncio.Redis(port=server.port, **login)
     try:
-        await Lock(client, "no1").acquire(blocking_timeout=0.5)
+        await Lock(client, "no1").acquire(blocking=False)
     finally:
         await close_client(client)
 
@@ -81,7 +81,7 @@ async def question(name: str, server: ScriptedServer, **login: Any) -> None:
 
 async def synchronous(server: ScriptedServer, **login: Any) -> None:
     with redis.Redis(port=server.port, **login) as client:
-        await asyncio.to_thread(sync.Lock(client, "no1").acquire, blocking_timeout=0.5)
+        await asyncio.to_thread(sync.Lock(client, "no1").acquire, blocking=False)
 
 
 WAYS: dict[str, Callable[..., Any]] = {
@@ -105,7 +105,6 @@ WAYS: dict[str, Callable[..., Any]] = {
         },
     ],
 )
-@pytest.mark.wall_clock
 def test_a_login_that_is_repeated_by_the_server(
     run: Run,
     caplog: pytest.LogCaptureFixture,
