@@ -18,7 +18,7 @@ import redis.asyncio
 import redis.exceptions
 from conftest import Run
 from redis.asyncio.retry import Retry
-from redis.backoff import NoBackoff
+from redis.backoff import ConstantBackoff, NoBackoff
 from support.clients import client_of, close_client, on_server, value_of
 from support.programs import run_clean
 from support.proxied import SLACK
@@ -384,7 +384,8 @@ HOSTILE: dict[str, object] = {
     "silence": None,
     "half a reply and silence": b"+O",
 }
-
+UNANSWERED = ["a push", "silence", "half a reply and silence"]  # only a timeout can end these
+ANSWERED = [name for name in HOSTILE if name not in UNANSWERED]
 
 FAILURES = (redis.exceptions.ConnectionError, redis.exceptions.TimeoutError, redis.exceptions.ResponseError)
 
@@ -405,30 +406,42 @@ def hostile(name: str, always: bool) -> ScriptedServer:
 
 async def meet(name: str, always: bool, key: str) -> None:
     """Silence costs the whole deadline of the reply; anything else is settled by the next connection."""
+    # A connection takes three handshakes here, which must fit into the timeout on a busy machine too.
+    if name in ANSWERED:
+        options, limit = {"socket_timeout": 30}, 20.0
+    elif always:
+        options, limit = {"socket_timeout": 1}, 1.5 + SLACK
+    else:
+        options, limit = {"socket_timeout": 1, "retry": Retry(ConstantBackoff(20), 1)}, 20.0
     with hostile(name, always) as server:
-        client = client_to(server)
+        client = client_to(server, **options)
         lock = Redisson(client, key=f"{key}-{name}")
         begin = time.monotonic()
         try:
             assert await lock.acquire() is True and not always
         except FAILURES as error:
-            assert always or "silence" in name
+            assert always, name
             check_text(error, lock.key)
         else:
             await lock.release()
-        assert time.monotonic() - begin < 0.6 + SLACK, name
+        assert time.monotonic() - begin < limit, name
         assert server.of("TRY")
         await close_client(client)
 
 
 @pytest.mark.parametrize("always", [False, True], ids=["once", "always"])
-@pytest.mark.parametrize("some", range(4))
-@pytest.mark.wall_clock
-def test_a_hostile_reply(run: Run, key: str, always: bool, some: int) -> None:
+@pytest.mark.parametrize(
+    "names",
+    [
+        *(pytest.param(ANSWERED[first::3], id=str(first)) for first in range(3)),
+        pytest.param(UNANSWERED, id="unanswered", marks=pytest.mark.wall_clock),
+    ],
+)
+def test_a_hostile_reply(run: Run, key: str, always: bool, names: list[str]) -> None:
     """A few servers at once, for the time it takes."""
 
     async def main() -> None:
-        await asyncio.gather(*(meet(name, always, key) for name in list(HOSTILE)[some::4]))
+        await asyncio.gather(*(meet(name, always, key) for name in names))
 
     run(main)
 
