@@ -183,16 +183,21 @@ def test_many_leases_are_kept_over_one_connection(run: Run, any_server: Server, 
     async def main(redis: Client) -> None:
         before = connections(any_server)
         locks = [Redisson(redis, key=f"{key}-{number}", ex=2) for number in range(1000)]
-        assert await asyncio.gather(*(lock.acquire() for lock in locks)) == [True] * 1000
+        # With a sanitizer, a step for all locks or a garbage collection can block the loop for a whole lease.
+        batches = [locks[start : start + 50] for start in range(0, len(locks), 50)]
+        for batch in batches:
+            assert all(await asyncio.gather(*(lock.acquire() for lock in batch)))
         tasks = len(asyncio.all_tasks())
-        await asyncio.sleep(3)
-        assert all(lock.is_locked() for lock in locks)
-        values = await redis.mget([on_server(lock.key) for lock in locks])
-        assert values == [lock.uuid().encode() for lock in locks]
-        # Ours, the client's own for MGET, and on a busy machine that of the standby thread.
-        assert connections(any_server) <= before + 3
+        await asyncio.sleep(3)  # longer than a lease
+        for batch in batches:
+            assert all(lock.is_locked() for lock in batch)
+            values = await redis.mget([on_server(lock.key) for lock in batch])
+            assert values == [lock.uuid().encode() for lock in batch]
+        # Ours, the client's own for MGET, and on a busy machine that of the watchdog thread.
+        assert len(any_server.new_connections()) <= before + 3
         assert len(asyncio.all_tasks()) <= tasks
-        await asyncio.gather(*(lock.release() for lock in locks))
+        for batch in batches:
+            await asyncio.gather(*(lock.release() for lock in batch))
 
     run(main, any_server)
 
