@@ -18,7 +18,7 @@ from support.forms import done
 from support.programs import start
 from support.serverless import Serverless
 from support.servers import HOST, found_binaries
-from support.waiting import aeventually
+from support.waiting import aeventually, eventually
 
 import aioredlock_c
 import aioredlock_c.sync
@@ -290,21 +290,30 @@ def test_a_semaphore_passes_a_permit_to_another_client(proxy, limit, names, capl
 
 
 @pytest.mark.wall_clock
-def test_leases_are_renewed_on_shards_that_lack_the_script_and_while_the_loop_is_blocked(cluster, proxy):
+def test_leases_are_renewed_on_shards_that_lack_the_script_and_while_the_loop_is_blocked(
+    cluster, proxy, names
+):
+    lease = 2
+    # Only two for each shard, because the proxy runs in this process and forwards one command at a time.
+    keys = [f"{name}-{number}" for name in names for number in range(2)]
+
+    def renewed_from_now(locks):
+        """Return a predicate: each lock was renewed by a command that was sent after this call."""
+        end = time.monotonic() + lease
+        return lambda: all(time.monotonic() + lock.remaining() > end for lock in locks)
+
     async def main():
         async with connected(proxy.port) as client:
-            locks = [Redisson(client, key=f"renewed-{number}", ex=1) for number in range(30)]
+            locks = [Redisson(client, key=key, ex=lease) for key in keys]
             assert all(await asyncio.gather(*(lock.acquire() for lock in locks)))
-            await aeventually(lambda: aioredlock_c.stats(client)["renewals"] >= 30)
+            await aeventually(renewed_from_now(locks))
             for server in cluster.primaries:
                 call(server, "SCRIPT FLUSH")
-            await asyncio.sleep(1.1)  # longer than a lease
-            assert all(lock.is_locked() for lock in locks)
-            time.sleep(1.1)
-            assert all(lock.is_locked() for lock in locks)
-            assert aioredlock_c.stats(client)["standby_renewals"] >= 30
+            await aeventually(renewed_from_now(locks))
+            eventually(renewed_from_now(locks))  # blocks the loop
+            assert aioredlock_c.stats(client)["standby_renewals"] >= len(locks)
             await asyncio.gather(*(lock.release() for lock in locks))
-            assert not any([await client.exists(f"redisson:renewed-{number}") for number in range(30)])
+            assert not any([await client.exists(f"redisson:{key}") for key in keys])
 
     asyncio.run(main())
 
