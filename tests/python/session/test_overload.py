@@ -131,6 +131,7 @@ def test_failed_acquires_cause_no_retry_storm(run, own_server):
 @pytest.mark.wall_clock
 def test_releases_end_when_the_key_has_expired(run, own_server):
     async def main(client):
+        await client.ping()  # connects before the short lease begins
         lock = Lock(client, "job", timeout=0.5)
         await lock.acquire()
         session = lock._arl_hold.session
