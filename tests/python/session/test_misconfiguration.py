@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import threading
 
 import pytest
 import redis.asyncio
@@ -36,7 +37,9 @@ def warnings_of(caplog):
     def use(server, protection=None, **options):
         caplog.clear()
         asyncio.run(lock_twice(server, protection, options))
-        records = [each for each in caplog.records if each.levelno >= logging.WARNING]
+        # The I/O thread may still log about a server of an earlier test.
+        records = [each for each in caplog.records if each.thread == threading.get_ident()]
+        records = [each for each in records if each.levelno >= logging.WARNING]
         return [each.getMessage() for each in records if SLOW_REPLICAS not in each.getMessage()]
 
     return use

@@ -157,6 +157,7 @@ def test_one_attempt_begins_the_grace_period_of_every_primary(cluster):
         assert lock.acquire(blocking=False).release() is None
 
 
+@pytest.mark.wall_clock
 def test_a_scheduled_job_waits_for_the_grace_period_of_its_second_key(cluster):
     with redis.RedisCluster(host=HOST, port=cluster.primaries[0].port) as client:
         protect_locks(client, replicas=0, grace=1)
@@ -186,10 +187,13 @@ def test_a_backup_does_not_end_the_term_of_a_cluster_node(cluster):
 
 
 def test_an_unprotected_cluster_client_is_warned(cluster, caplog):
+    for node in cluster.primaries:
+        node.admin().flushall()
     with redis.RedisCluster(host=HOST, port=cluster.primaries[0].port) as protected:
-        protect_locks(protected, replicas=0, grace=0.05)
-        with sync.Lock(protected, "job", timeout=5):
-            pass
+        protect_locks(protected, replicas=0, grace=600)
+        with pytest.raises(redis.ResponseError, match="grace period"):
+            sync.Lock(protected, "protected").acquire(blocking=False)
+        eventually(lambda: all(map(term_keys, cluster.primaries)))
     with redis.RedisCluster(host=HOST, port=cluster.primaries[0].port) as client, sync.Lock(client, "job"):
         eventually(lambda: "locks are not protected" in caplog.text)
 

@@ -117,10 +117,10 @@ def test_the_watchdog_renews_at_the_translated_address(nat, any_server, other_se
 
     async def main():
         client = translating(ASYNC, nat, way, monkeypatch)
-        async with aioredlock_c.Lock(client, key, timeout=0.9, renew=True):
+        async with aioredlock_c.Lock(client, key, timeout=1.5, renew=True):
             await_renewal(any_server)
             if way == "subclass":  # a patch of the instance can only run on the blocked loop
-                other_server.admin().set(key, any_server.admin().get(key), px=900)
+                other_server.admin().set(key, any_server.admin().get(key), px=1500)
                 nat.fail_over()
                 await_renewal(other_server)
                 await aeventually(lambda: route_of(client).address == (HOST, other_server.port))
@@ -223,7 +223,7 @@ def test_an_override_without_sentinels(run, any_server, kind, key):
 
 
 @both_forms
-def test_a_failing_override_is_named_and_shows_no_password(run, nat, kind, key):
+def test_a_failing_override_is_named_and_shows_no_password(run, nat, any_server, kind, key):
     class Failing(dict):
         def __missing__(self, port):
             raise LookupError("no route with s3cret-word")
@@ -231,11 +231,12 @@ def test_a_failing_override_is_named_and_shows_no_password(run, nat, kind, key):
     async def main():
         nat.ports = Failing()
         client = translating(kind, nat)
-        client.connection_pool.sentinel_manager.sentinels.append(kind.client_class(password="s3cret-word"))
+        with_password = kind.client_class(host=HOST, port=any_server.port, password="s3cret-word")
+        client.connection_pool.sentinel_manager.sentinels.append(with_password)
         with pytest.raises(
             redis.ConnectionError, match=r"discover_master.*LookupError: no route with \*\*\*$"
         ):
-            await resolved(kind.lock(client, key, blocking_timeout=0.5).acquire())
+            await resolved(kind.lock(client, key).acquire(blocking=False))
 
     run(main)
 
