@@ -7,9 +7,9 @@ import weakref
 
 import pytest
 import redis
+from support import fixtures
 from support.proxied import connect_locks, proxy_before, via
 from support.proxy import Proxy
-from support.servers import running_server
 from support.waiting import aeventually, iterations
 
 from aioredlock_c import Lock, Redisson, Relay, stats, sync, watch_locks
@@ -29,10 +29,7 @@ class SlowLink(Proxy):
         return True
 
 
-@pytest.fixture
-def own_server(any_server):
-    with running_server(any_server.kind) as server:
-        yield server
+own_server = fixtures.own_server
 
 
 @pytest.mark.slow

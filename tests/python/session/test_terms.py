@@ -8,7 +8,8 @@ import time
 import pytest
 import redis
 import redis.asyncio
-from support.clusters import call, running_cluster
+from support import fixtures
+from support.clusters import call
 from support.exclusion import assert_exclusive
 from support.protected import QUICK_SYNC, SlowLink, await_replicas, end_grace_period, replicated, suspended
 from support.servers import HOST, running_server
@@ -132,10 +133,7 @@ def test_a_restart_ends_the_term_even_with_the_same_replication_id(any_server):
 # ---- clusters ----
 
 
-@pytest.fixture(scope="module")
-def cluster(any_server):
-    with running_cluster(any_server.kind) as running:
-        yield running
+cluster = fixtures.cluster
 
 
 def term_keys(node):

@@ -45,6 +45,11 @@ class Cluster:
         primary, replica = pair if call(pair[0], "ROLE")[0] == "master" else pair[::-1]
         return primary, replica
 
+    def tolerate_stalls(self) -> None:
+        """Keep a node that stalls for a second from causing a failover or CLUSTERDOWN."""
+        for server in self.servers:
+            call(server, "CONFIG SET", "cluster-node-timeout", 60_000)
+
     def take_over(self, replica: Server) -> None:
         """A planned failover; at first the others may not have heard of the replica, and do not vote for it."""
         for attempt in range(100):

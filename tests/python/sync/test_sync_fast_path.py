@@ -8,12 +8,11 @@ import time
 import pytest
 import redis
 from redis.sentinel import Sentinel
-from support import callers, tls
-from support.clusters import running_cluster
+from support import callers, fixtures, tls
 from support.programs import run_clean
 from support.protected import end_grace_period, suspended
 from support.sentinels import CONFIG, NAME
-from support.servers import HOST, running_server, start_server
+from support.servers import HOST, start_server
 from support.turns import CALLER_TIME, Caller, Connection, held_loop, needs_shared_socket, without_finalizers
 from support.waiting import eventually
 
@@ -32,16 +31,8 @@ def _without_finalizers():
         yield
 
 
-@pytest.fixture(scope="module")
-def cluster(any_server):
-    with running_cluster(any_server.kind) as cluster:
-        yield cluster
-
-
-@pytest.fixture(scope="module")
-def primary(any_server):
-    with running_server(any_server.kind) as server:
-        yield server
+cluster = fixtures.cluster
+primary = fixtures.module_server
 
 
 @contextlib.contextmanager

@@ -12,10 +12,9 @@ import time
 
 import pytest
 import redis
-from support import callers
+from support import callers, fixtures
 from support.programs import run_clean
 from support.protected import end_grace_period, suspended
-from support.servers import running_server
 from support.turns import (
     CALLER_TIME,
     PATIENCE,
@@ -78,10 +77,7 @@ def link(peer, connect):
     return connect(host=peer.host, port=peer.port)
 
 
-@pytest.fixture(scope="module")
-def own_server(any_server):
-    with running_server(any_server.kind) as server:
-        yield server
+own_server = fixtures.module_server
 
 
 def try_once(connection, name):

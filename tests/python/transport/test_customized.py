@@ -10,8 +10,9 @@ import weakref
 
 import pytest
 import redis
+from support import fixtures
 from support.client_kinds import Kind, close, kinds, resolved, running_endpoints
-from support.clusters import call, running_cluster
+from support.clusters import call
 from support.monitor import Monitor
 from support.programs import run_clean
 from support.reconnecting import disconnect
@@ -35,10 +36,7 @@ def at(any_server, tmp_path_factory):
         yield endpoints
 
 
-@pytest.fixture(scope="module")
-def cluster(any_server):
-    with running_cluster(any_server.kind) as running:
-        yield running
+cluster = fixtures.cluster
 
 
 def adjusting(base, adjust=lambda connection: None):

@@ -13,8 +13,8 @@ from unittest import mock
 import pytest
 import redis
 import redis.asyncio
+from support import fixtures
 from support.client_kinds import Kind, close, kinds, resolved
-from support.clusters import running_cluster
 from support.monitor import Monitor
 from support.programs import run_clean
 from support.servers import running_server
@@ -60,10 +60,7 @@ async def resolve(kind, client, name, timeout=0):
     return await resolved((resolve_key_sync if kind.is_sync else resolve_key)(client, name, timeout))
 
 
-@pytest.fixture(scope="module")
-def cluster(any_server):
-    with running_cluster(any_server.kind) as running:
-        yield running
+cluster = fixtures.cluster
 
 
 # ---- detection ----

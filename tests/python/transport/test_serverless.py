@@ -54,8 +54,7 @@ def cluster():
     if not kinds:
         pytest.skip("Redis 6 has no sharded pub/sub")
     with running_cluster(kinds[0]) as cluster:
-        for server in cluster.servers:  # no failover on a busy machine
-            call(server, "CONFIG SET", "cluster-node-timeout", 60_000)
+        cluster.tolerate_stalls()
         cluster.first_shard()  # its replication ID changes when the replica attaches
         yield cluster
 

@@ -1,0 +1,28 @@
+"""Fixtures with private servers. A module that needs one assigns it: `cluster = fixtures.cluster`."""
+
+import pytest
+
+from support.clusters import running_cluster
+from support.servers import running_server
+
+
+@pytest.fixture
+def own_server(any_server):
+    """A server for one test."""
+    with running_server(any_server.kind) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def module_server(any_server):
+    """A server for the tests of one module."""
+    with running_server(any_server.kind) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def cluster(any_server):
+    """A cluster without automatic failovers, for the tests of one module."""
+    with running_cluster(any_server.kind) as running:
+        running.tolerate_stalls()
+        yield running
