@@ -45,6 +45,7 @@ assert finished.wait(20)
 
 
 @pytest.mark.portable
+@pytest.mark.slow
 def test_a_handler_of_asyncios_debug_log_may_take_a_lock(any_server, key):
     source = """
 from aioredlock_c._portal.thread import submit
@@ -65,6 +66,7 @@ with Lock(client, key):
 
 
 @pytest.mark.parametrize("library", PATCHES)
+@pytest.mark.slow
 def test_a_handler_of_the_watchdogs_records_may_use_the_client(any_server, key, library):
     source = """
 from aioredlock_c._log import log
@@ -102,6 +104,7 @@ def test_callbacks_keep_their_order_and_context_after_an_error(caplog):
     assert "broken callback" in caplog.text
 
 
+@pytest.mark.slow
 def test_the_backlog_is_bounded(any_server, key):
     source = """
 from aioredlock_c._background import callbacks

@@ -253,6 +253,7 @@ def test_an_error_to_leave(key: str, text: str) -> None:
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_stale_connection_is_given_up(key: str) -> None:
     """Unless it is new: another one would hardly be better."""
 

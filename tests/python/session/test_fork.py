@@ -60,6 +60,7 @@ async def work(using):
 
 @pytest.mark.parametrize("made", ["before", "after"])
 @pytest.mark.mutual_exclusion
+@pytest.mark.slow
 def test_workers_of_a_preloaded_application(any_server: Server, key: str, loop_kind: str, made: str) -> None:
     """The master's loop has ended; the client is the master's, or each worker makes its own."""
     source = """
@@ -79,6 +80,7 @@ run(work(client))  # the master goes on, too
 
 
 @pytest.mark.mutual_exclusion
+@pytest.mark.slow
 def test_workers_that_are_forked_again_and_again(any_server: Server, key: str, loop_kind: str) -> None:
     """A worker forks workers of its own after it has used the lock."""
     source = """

@@ -82,6 +82,7 @@ until(lambda: stats(client)["acquired"] > 20)
 
 
 @pytest.mark.portable
+@pytest.mark.slow
 def test_a_finalizer_at_shutdown_does_not_hang(any_server, key):
     source = """
 import gc
@@ -165,6 +166,7 @@ assert open_files[-1] - open_files[0] < 20, open_files
 
 
 @pytest.mark.mutual_exclusion
+@pytest.mark.slow
 def test_callers_get_an_error_while_the_selector_fails(any_server, key):
     """On Windows, select() fails while it has more than 512 sockets."""
     before = """

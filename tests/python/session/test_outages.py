@@ -238,6 +238,7 @@ def test_a_slow_login_costs_no_lease(run: Run, key: str) -> None:
     ("error", "setting"), [("NOREPLICAS", "min-replicas-to-write"), ("OOM", "maxmemory")]
 )
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_who_refuses_for_a_while_is_waited_for_and_named(
     run: Run, any_server: Server, key: str, error: str, setting: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -258,6 +259,7 @@ def test_who_refuses_for_a_while_is_waited_for_and_named(
     "text", ["BUSY running a script", "NOPERM no rights", "SURPRISE nobody has heard of"]
 )
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_refused_release_goes_with_the_next_answer(run: Run, key: str, text: str) -> None:
     """Whatever the error is."""
     refuses = True

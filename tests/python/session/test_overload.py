@@ -53,6 +53,7 @@ def test_a_burst_on_a_slow_link_keeps_connection_and_leases(run, any_server, key
 @pytest.mark.portable
 @pytest.mark.wall_clock
 @pytest.mark.parametrize("iterations_between", range(1, 5))
+@pytest.mark.slow
 def test_a_loop_that_is_blocked_repeatedly_keeps_its_connection(run, any_server, key, iterations_between):
     """The first stall defers the timer. Replies that arrive during the next ones are no silence either."""
 
@@ -81,6 +82,7 @@ def test_a_loop_that_is_blocked_repeatedly_keeps_its_connection(run, any_server,
 
 @pytest.mark.portable
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_loop_that_is_blocked_in_every_iteration_notices_a_silent_server(run, any_server, key):
     async def main():
         async with via(proxy, socket_timeout=0.4) as client:

@@ -177,6 +177,7 @@ def test_pending_acquires_go_on_in_their_order(run: Run, any_server: Server, pro
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_held_leases_survive(run: Run, any_server: Server, proxy: Proxy, key: str) -> None:
     async def main() -> None:
         async with via(proxy) as client:
@@ -195,6 +196,7 @@ def test_held_leases_survive(run: Run, any_server: Server, proxy: Proxy, key: st
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_hold_goes_on_dialling_when_the_policy_is_used_up(
     run: Run, any_server: Server, proxy: Proxy, key: str
 ) -> None:
@@ -343,6 +345,7 @@ def test_a_hold_over_a_restart_of_the_server(run: Run, any_server: Server, key: 
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_another_server_behind_the_name(run: Run, any_server: Server, proxy: Proxy, key: str) -> None:
     async def main() -> None:
         other = start_server(any_server.kind)

@@ -181,6 +181,7 @@ POINTS = {
 
 @pytest.mark.parametrize("point", list(POINTS))
 @pytest.mark.parametrize("ending", list(ENDINGS))
+@pytest.mark.slow
 def test_ending_at_any_point(any_server: Server, key: str, point: str, ending: str) -> None:
     source = """
 lock, again = Redisson(client, key=key, ex=EX), Redisson(client, key=key, retry_count=None)
@@ -429,6 +430,7 @@ BARE = {
 
 @pytest.mark.parametrize("kind", LOOPS)
 @pytest.mark.parametrize("point", list(BARE))
+@pytest.mark.slow
 def test_a_bare_loop_close_at_any_point(any_server: Server, key: str, point: str, kind: str) -> None:
     """Nothing but the warning of the transport that nobody closed; the key ends with its ttl."""
     source = """

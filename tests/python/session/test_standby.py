@@ -66,6 +66,7 @@ def test_a_body_that_blocks_the_loop_keeps_its_lock(
 
 
 @pytest.mark.skipif(not getattr(sys, "_is_gil_enabled", lambda: True)(), reason="there is no GIL to keep")
+@pytest.mark.slow
 def test_a_call_of_c_code_that_keeps_the_gil_for_longer_than_the_lease_costs_it(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -237,6 +238,7 @@ def relay_two(listener: socket.socket, server: Server) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="abstract sockets are Linux's")
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_unix_socket_with_an_abstract_name(any_server: Server, key: str) -> None:
     name = f"\0{key}"
 
@@ -272,6 +274,7 @@ def test_stall_limit_0_turns_it_off(
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_after_the_stall_limit_the_key_goes(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, ex=EX, stall_limit=1.5)
@@ -291,6 +294,7 @@ def test_after_the_stall_limit_the_key_goes(run: Run, any_server: Server, key: s
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_loop_that_is_not_run_keeps_its_locks(any_server: Server, key: str) -> None:
     loop = asyncio.new_event_loop()
     client = make_client(any_server)
@@ -327,6 +331,7 @@ def test_a_key_deleted_while_the_loop_is_blocked_is_lost(
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_two_loops_in_two_threads_one_is_blocked(any_server: Server, key: str) -> None:
     results: dict[str, bool] = {}
 

@@ -60,6 +60,7 @@ else:
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_forked_worker_whose_parent_has_used_no_lock_keeps_its_own(any_server: Server, key: str) -> None:
     assert run_clean(PRELOADED, any_server.port, key, flags=("-W", "error")) == ""
 
@@ -324,6 +325,7 @@ asyncio.run(main())
 @pytest.mark.parametrize("error", ["SystemExit", "KeyboardInterrupt"])
 @pytest.mark.parametrize("moment", ["_is_owned", "_acquire_restore"])  # of threading, while start() waits
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_signal_that_comes_while_the_thread_starts(
     any_server: Server, key: str, error: str, moment: str
 ) -> None:

@@ -144,6 +144,7 @@ def test_renewals(run: Run, any_server: Server, key: str) -> None:
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_renewals_of_a_loop_that_is_blocked(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key, ex=1) as lock:
@@ -281,6 +282,7 @@ def test_each_pool_and_each_loop_has_its_own(any_server: Server, key: str) -> No
     assert failures == []
 
 
+@pytest.mark.slow
 def test_another_thread_sees_what_all_loops_have_done(any_server: Server, key: str) -> None:
     """As Prometheus's own server does, at any moment: a counter never falls."""
     client = make_client(any_server)

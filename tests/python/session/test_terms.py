@@ -140,6 +140,7 @@ def term_keys(node):
     return node.admin().keys("arl-term:v2:{*}")
 
 
+@pytest.mark.slow
 def test_one_attempt_begins_the_grace_period_of_every_primary(cluster):
     """Otherwise a MultiLock, or a job with at_least, would wait for one after the other."""
     for node in cluster.primaries:
@@ -156,6 +157,7 @@ def test_one_attempt_begins_the_grace_period_of_every_primary(cluster):
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_scheduled_job_waits_for_the_grace_period_of_its_second_key(cluster):
     with redis.RedisCluster(host=HOST, port=cluster.primaries[0].port) as client:
         protect_locks(client, replicas=0, grace=1)

@@ -135,6 +135,7 @@ def test_every_waiter_has_its_error_in_one_iteration(
     run(main)
 
 
+@pytest.mark.slow
 def test_a_wait_without_a_limit_outlasts_an_outage(
     run: Run, any_server: Server, proxy: Proxy, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -161,6 +162,7 @@ def test_a_wait_without_a_limit_outlasts_an_outage(
 
 @pytest.mark.parametrize("state", ["refuses", "silent"])
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_blocking_timeout_lasts_its_time_then_names_the_trouble(
     run: Run, any_server: Server, proxy: Proxy, key: str, state: str
 ) -> None:
@@ -223,6 +225,7 @@ def test_a_release_ends_with_its_lease_at_the_latest(
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_leaving_without_a_server(
     run: Run, any_server: Server, proxy: Proxy, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -312,6 +315,7 @@ def test_a_server_that_stops_answering(
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_silence_ends_release_and_extend(run: Run, any_server: Server, proxy: Proxy, key: str) -> None:
     async def main() -> None:
         async with via(proxy, socket_timeout=0.3, socket_connect_timeout=0.3, retry=ONCE) as client:
@@ -334,6 +338,7 @@ def test_silence_ends_release_and_extend(run: Run, any_server: Server, proxy: Pr
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_renewal_unanswered_for_a_third_of_ex_takes_another_connection(
     run: Run, any_server: Server, proxy: Proxy, key: str
 ) -> None:

@@ -397,6 +397,7 @@ def test_the_connection_closes_when_its_client_is_gone(
 @pytest.mark.exact
 @each_library
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_held_lock_keeps_its_client_and_its_connection(
     run: Run, any_server: Server, key: str, library: str
 ) -> None:

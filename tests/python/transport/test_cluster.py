@@ -402,6 +402,7 @@ def test_questions_go_to_the_primary(run: Run, cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("half", [False, True])
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_slot_that_moves_while_the_loop_is_blocked(run: Run, cluster: Cluster, half: bool) -> None:
     """The standby thread renews the lease on the other node. half: the slot is still on its way."""
 
@@ -426,6 +427,7 @@ def test_a_slot_that_moves_while_the_loop_is_blocked(run: Run, cluster: Cluster,
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_slot_that_is_on_its_way(run: Run, cluster: Cluster) -> None:
     """While its keys are moved one by one, its locks are taken, renewed, released, and had by who queued for them."""
 

@@ -111,6 +111,7 @@ def test_a_reply_that_comes_byte_by_byte_and_never_ends(run: Run, key: str) -> N
     "name", [name for name in HOSTILE if "end" in name or "huge" in name or "deep" in name]
 )
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_memory_stays_flat_while_a_flood_comes(run: Run, key: str, name: str) -> None:
     def script(asked: Asked) -> object:
         if asked.verb == "TRY":

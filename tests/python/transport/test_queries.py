@@ -109,6 +109,7 @@ def test_queued_tasks_share_an_outage(run):
     run(main)
 
 
+@pytest.mark.slow
 def test_a_retry_that_runs_out_of_time_does_not_hide_the_first_error(run):
     errors = [redis.ConnectionError("Error 111 connecting to localhost:6379. connection refused")]
 

@@ -90,6 +90,7 @@ def test_what_is_on_the_server(run: Run, client: Any) -> None:
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_lease_is_renewed(run: Run, client: Any) -> None:
     async def main() -> None:
         async with Redisson(client, key="x", ex=0.8) as lock:
@@ -348,6 +349,7 @@ def test_an_outage_that_no_waiting_can_cure(run: Run) -> None:
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_call_that_never_returns_is_given_up(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """And locks with other keys are kept meanwhile."""
 

@@ -287,6 +287,7 @@ def test_a_blocked_loop_during_a_failover(watched: Watched) -> None:
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_sentinels_that_announce_nothing(watched: Watched, caplog: pytest.LogCaptureFixture) -> None:
     """Their user has no right to subscribe: the session finds the new master by asking."""
 
@@ -333,6 +334,7 @@ def test_a_sentinel_that_names_the_former_master(watched: Watched) -> None:
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_sentinel_that_is_silent(watched: Watched, caplog: pytest.LogCaptureFixture) -> None:
     """The log says what is wrong, though the error has no text."""
     sentinel = watched.sentinels[0]
@@ -444,6 +446,7 @@ def test_who_loses_a_sentinel_at_once_comes_to_the_next_one_by_one(
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_sentinels_that_are_all_dead(watched: Watched) -> None:
     """What is connected goes on; what must connect waits for them."""
 

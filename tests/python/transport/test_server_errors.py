@@ -338,6 +338,7 @@ def test_an_error_ends_every_waiter_of_the_key_and_no_other(run: Run, key: str) 
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_an_error_during_a_hold_is_outlived(run: Run, key: str, caplog: pytest.LogCaptureFixture) -> None:
     """A renewal that is refused is tried again until the lease's end."""
     left = 3
@@ -448,6 +449,7 @@ def test_a_hostile_reply(run: Run, key: str, always: bool, names: list[str]) -> 
 
 @pytest.mark.wall_clock
 @pytest.mark.exact
+@pytest.mark.slow
 def test_floods_leave_no_memory_behind(run: Run, key: str) -> None:
     floods = [value for name, value in HOSTILE.items() if "end" in name or "huge" in name]
 

@@ -289,6 +289,7 @@ def test_a_semaphore_passes_a_permit_to_another_client(proxy, limit, names, capl
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_leases_are_renewed_on_shards_that_lack_the_script_and_while_the_loop_is_blocked(
     cluster, proxy, names
 ):

@@ -169,6 +169,7 @@ def test_many_locks_in_one_write(run: Run, any_server: Server, secure: Secure, k
 
 @pytest.mark.parametrize("fin", [False, True], ids=["rst", "fin"])
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_cut_and_dialled_again(run: Run, any_server: Server, secure: Secure, key: str, fin: bool) -> None:
     async def main() -> None:
         client = secure.by_arguments("redis")
@@ -186,6 +187,7 @@ def test_cut_and_dialled_again(run: Run, any_server: Server, secure: Secure, key
 
 
 @pytest.mark.wall_clock
+@pytest.mark.slow
 def test_a_silent_peer_ends_with_an_error(run: Run, secure: Secure, key: str) -> None:
     async def main() -> None:
         errors = errors_of("redis")
