@@ -307,6 +307,7 @@ def exit_releases():
 
 
 def first_use_in_a_system_thread():
+    library.sleep(0)  # creates the hub: gevent can deadlock if two threads create the first ones at once
     in_system_threads(lambda: take_turns(sync.Lock(connect(), key), [], "Lock"))()
 
 
