@@ -7,22 +7,15 @@ import subprocess
 import sys
 
 import pytest
+from primitives.threaded import ThreadedApi
 from support.clients import client_of
+from support.programs import environment
 from support.protected import replicated
 from support.released import RELEASES, build_release, selected_releases
 from support.waiting import aeventually
 
-from aioredlock_c import (
-    Lock,
-    MultiLock,
-    ReadWriteLock,
-    Redisson,
-    RLock,
-    Semaphore,
-    locked,
-    protect_locks,
-    stats,
-)
+import aioredlock_c
+from aioredlock_c import Lock, Redisson, protect_locks
 
 CONTENTION = 0.1  # seconds for which an acquire must keep waiting
 # Evaluates each line of its input, awaits the result, and prints it.
@@ -30,6 +23,7 @@ PEER = """
 import asyncio, sys
 sys.path.insert(0, sys.argv[1])
 from redis.asyncio import Redis
+import aioredlock_c
 from aioredlock_c import *
 from aioredlock_c import _core
 assert _core.__file__.startswith(sys.argv[1])
@@ -44,6 +38,29 @@ async def enter(lock):
     global held
     held = await lock.acquire()
 
+async def use(threads):
+    from primitives.threaded import ThreadedApi
+    api = ThreadedApi(int(sys.argv[2])) if threads else aioredlock_c
+    for name in "Lock", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked":
+        globals()[name] = getattr(api, name)
+
+async def start_decorated():
+    global decorated, may_return
+    entered, may_return = asyncio.Future(), asyncio.Event()
+
+    @locked(client, key, blocking_timeout=0)
+    async def function():
+        entered.set_result(None)
+        await may_return.wait()
+
+    decorated = asyncio.create_task(function())
+    await asyncio.wait([decorated, entered], return_when="FIRST_COMPLETED")
+    return type(decorated.exception()).__name__ if decorated.done() else "entered"
+
+async def finish_decorated():
+    may_return.set()
+    await decorated
+
 async def main():
     global last
     while line := await asyncio.to_thread(sys.stdin.readline):
@@ -54,16 +71,16 @@ asyncio.run(main())
 """
 
 
-async def check_turns(peer, client, ours, theirs, queues):
+async def check_turns(peer, api, client, ours, theirs, queues=True):
     """Pass the lock in both directions; where both sides queue, by a grant of the server."""
     assert await peer(f"(lock := {theirs}).acquire()") == "True"
     assert not await ours.acquire(blocking=False)
-    granted = stats(client)["granted"]
+    granted = api.stats(client)["granted"]
     waiting = asyncio.create_task(ours.acquire())
-    await aeventually(lambda: stats(client)["queued_now" if queues else "waiting_now"])
+    await aeventually(lambda: api.stats(client)["queued_now" if queues else "waiting_now"])
     await peer("lock.release()")
     assert await waiting
-    assert stats(client)["granted"] == granted + queues
+    assert api.stats(client)["granted"] == granted + queues
 
     assert await peer("lock.acquire(blocking=False)") == "False"
     waiting = asyncio.create_task(peer("lock.acquire()"))
@@ -72,6 +89,11 @@ async def check_turns(peer, client, ours, theirs, queues):
     await ours.release()
     assert await waiting == "True"
     await peer("lock.release()")
+
+
+async def check_lock(peer, api, client, key):
+    await check_turns(peer, api, client, api.Lock(client, key), "Lock(client, key)")
+    await check_turns(peer, api, client, api.Lock(client, key, 3600), "Lock(client, key, 3600)")
 
 
 async def check_count(peer, client, key):
@@ -84,13 +106,13 @@ async def check_count(peer, client, key):
     assert await client.getdel(f"{key}-count") == b"80"
 
 
-async def check_fencing_tokens(peer, client, key):
+async def check_fencing_tokens(peer, api, client, key):
     await peer("(lock := Lock(client, key)).acquire()")
     ahead = int(await peer("lock.fence()")) + 10**9  # of the clock: only the shared key orders the tokens
     await client.set(f"{key}:arl-fence", ahead)
     assert int(await peer("lock.fence()")) == ahead + 1
     await peer("lock.release()")
-    async with Lock(client, key) as lock:
+    async with api.Lock(client, key) as lock:
         assert await lock.fence() == ahead + 2
     await peer("lock.acquire()")
     assert int(await peer("lock.fence()")) == ahead + 3
@@ -115,9 +137,9 @@ async def check_exclusion(peer, ours, theirs):
     await peer("held.release()")
 
 
-async def check_permits(peer, client, key, limit):
+async def check_permits(peer, api, client, key, limit):
     """Both sides hold permits, and pass the last one to each other."""
-    ours, theirs = Semaphore(client, key, limit), f"Semaphore(client, key, {limit})"
+    ours, theirs = api.Semaphore(client, key, limit), f"Semaphore(client, key, {limit})"
     permits = [await ours.acquire() for _ in range(limit // 2)]
     await peer(f"asyncio.gather(*({theirs}.acquire() for _ in range({limit - len(permits) - 1})))")
     await peer("asyncio.sleep(0, permits := last)")
@@ -127,27 +149,36 @@ async def check_permits(peer, client, key, limit):
         await permit.release()
 
 
-async def check_reentrant_locks(peer, client, key):
-    await check_exclusion(peer, RLock(client, key), "RLock(client, key)")
-    both = MultiLock(client, [f"{key}-a", key])
+async def check_semaphores(peer, api, client, key):
+    for limit in 3, 16, 50:
+        await check_permits(peer, api, client, key, limit)
+
+
+async def check_reentrant_locks(peer, api, client, key):
+    await check_exclusion(peer, api.RLock(client, key), "RLock(client, key)")
+    both = api.MultiLock(client, [f"{key}-a", key])
     await check_exclusion(peer, both, "MultiLock(client, [key, f'{key}-b'])")
     await check_exclusion(peer, both, "RLock(client, f'{key}-a')")
 
 
-async def check_decorator(peer, client, key):
-    @locked(client, key)
+async def check_decorator(peer, api, client, key):
+    @api.locked(client, key)
     async def ours():
         return await peer("Lock(client, key).acquire(blocking=False)")
 
     assert await ours() == "False"
-    theirs = "locked(client, key, blocking_timeout=0)(count)(0)"
-    async with Lock(client, key):
-        assert "LockNotAcquiredError" in await peer(f"asyncio.gather({theirs}, return_exceptions=True)")
-    assert await peer(theirs) == "None"
+    async with api.Lock(client, key):
+        assert await peer("start_decorated()") == "LockNotAcquiredError"
+
+    assert await peer("start_decorated()") == "entered"
+    waiting = asyncio.create_task(ours())
+    await aeventually(lambda: api.stats(client)["queued_now"])
+    await peer("finish_decorated()")
+    assert await waiting == "False"
 
 
-async def check_read_write_lock(peer, client, key):
-    ours, theirs = ReadWriteLock(client, key), "ReadWriteLock(client, key)"
+async def check_read_write_lock(peer, api, client, key):
+    ours, theirs = api.ReadWriteLock(client, key), "ReadWriteLock(client, key)"
     await check_exclusion(peer, ours.read, f"{theirs}.write")
     await check_exclusion(peer, ours.write, f"{theirs}.read")
     await check_exclusion(peer, ours.write, f"{theirs}.write")
@@ -166,9 +197,30 @@ async def check_protection(peer, kind, key):
             await peer("(lock := Lock(protected, key)).acquire()")
             await peer("lock.release()")
             terms = await client.mget("arl-term", "arl-term:v2")
-            await check_turns(peer, client, Lock(client, key), "Lock(protected, key)", queues=True)
+            await check_turns(peer, aioredlock_c, client, Lock(client, key), "Lock(protected, key)")
             assert all(terms) and await client.mget("arl-term", "arl-term:v2") == terms
             await peer("aclose(protected)")
+
+
+# Each check, with the first release that has its lock type.
+CHECKS = {
+    check_lock: "0649f82",
+    check_fencing_tokens: "6e18bed",
+    check_semaphores: "6e18bed",
+    check_reentrant_locks: "4da7380",
+    check_decorator: "4da7380",
+    check_read_write_lock: "4da7380",
+}
+
+
+async def check_threads(peer, server, client, key):
+    """Repeat all checks with threads on one side, on the other side, and on both."""
+    threaded = ThreadedApi(server.port)
+    with threaded.client:
+        for api, peer_has_threads in (threaded, False), (aioredlock_c, True), (threaded, True):
+            await peer(f"use(threads={peer_has_threads})")
+            for check in CHECKS:
+                await check(peer, api, client, key)
 
 
 @pytest.mark.slow
@@ -184,33 +236,29 @@ def test_an_earlier_release_shares_keys_with_ours(run, any_server, key, tmp_path
             (sys.executable, "-c", PEER, str(tmp_path), str(any_server.port), key),
             subprocess.PIPE,
         )
-        with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
+        with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=environment()) as process:
+            pipes = asyncio.Lock()
 
             async def peer(expression):
-                print(expression, file=process.stdin, flush=True)
-                reply = await asyncio.to_thread(process.stdout.readline)
+                async with pipes:
+                    print(expression, file=process.stdin, flush=True)
+                    reply = await asyncio.to_thread(process.stdout.readline)
                 assert reply, f"the process of {commit} failed at {expression}"
                 return reply.strip()
 
             try:
-                queues = "0649f82" in includes
-                ours = Redisson(client, key, retry_count=None)
-                await check_turns(peer, client, ours, "Redisson(client, key, retry_count=None)", queues)
+                ours, theirs = (
+                    Redisson(client, key, retry_count=None),
+                    "Redisson(client, key, retry_count=None)",
+                )
+                await check_turns(peer, aioredlock_c, client, ours, theirs, queues="0649f82" in includes)
                 await check_count(peer, client, key)
-                if queues:
-                    await check_turns(peer, client, Lock(client, key), "Lock(client, key)", queues)
-                    await check_turns(
-                        peer, client, Lock(client, key, 3600), "Lock(client, key, 3600)", queues
-                    )
-                if "6e18bed" in includes:
-                    await check_fencing_tokens(peer, client, key)
-                    for limit in 3, 16, 50:
-                        await check_permits(peer, client, key, limit)
+                for check, first_release in CHECKS.items():
+                    if first_release in includes:
+                        await check(peer, aioredlock_c, client, key)
                 if "4da7380" in includes:
-                    await check_reentrant_locks(peer, client, key)
-                    await check_decorator(peer, client, key)
-                    await check_read_write_lock(peer, client, key)
                     await check_protection(peer, any_server.kind, key)
+                    await check_threads(peer, any_server, client, key)
                 await peer("aclose(client)")
             finally:
                 process.kill()
