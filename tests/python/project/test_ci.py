@@ -127,6 +127,27 @@ def test_a_run_without_tests_fails(tmp_path):
     )
 
 
+def test_a_full_run_only_adds_stages(tmp_path):
+    stubs = {
+        ".ci/stages.sh": 'stage() { echo "$1|${*:2}"; }; skip_stage() { :; }',
+        ".venv/bin/python": "echo 3.11",
+        "tools/pythons.sh": "[ $# != 0 ] || printf '%s python\\n' 3.10 3.11 3.15",
+    }
+    for name, text in stubs.items():
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    script = shutil.copy(ROOT / ".ci/run", tmp_path / ".ci")
+    default, full = (
+        subprocess.check_output(["bash", script, *options], text=True).splitlines()
+        for options in ([], ["--full"])
+    )
+    assert full[: len(default)] == default
+    assert full.pop(len(default)).startswith("=== the default stages passed after")
+    names, commands = zip(*(line.split("|") for line in full), strict=True)
+    assert len(set(names)) == len(set(commands)) == len(full) > len(default)  # a name selects the log file
+
+
 @pytest.mark.slow
 def test_a_failure_leaves_nothing_on_the_servers_of_later_tests(tmp_path):
     shutil.copy(ROOT / "tests/python/conftest.py", tmp_path)
