@@ -73,6 +73,7 @@ def test_tries_used_up_on_the_documented_schedule(run: Run, server: Server, key:
     free(server, key)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_the_default_is_ten_tries(run: Run, any_server: Server, key: str) -> None:
     held_by_another(any_server, key)

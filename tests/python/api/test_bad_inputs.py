@@ -178,6 +178,7 @@ def test_bad_arguments_of_the_constructor() -> None:
     assert len(tried) >= LEAST["constructor"]
 
 
+@pytest.mark.slow
 def test_bad_arguments_of_locks_constructor() -> None:
     for name, error, value in table(LOCKS_OWN):
         refused(lambda: Lock(CLIENT, **{"name": "no1", name: value}), error, name, value)  # noqa: B023

@@ -295,6 +295,7 @@ def test_the_client_goes_on_another_thread(loop_kind: str, any_server: Server, k
     run_on_loop(loop_kind, main)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_looks_from_another_thread_do_no_harm(run: Run, any_server: Server, key: str) -> None:
     """is_locked() and the like answer from any thread; to await belongs to the loop of the hold."""

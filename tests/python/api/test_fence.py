@@ -276,6 +276,7 @@ def moved(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Cl
             yield server, clock
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["cut", "flush", "cut and delete, clock moved"])
 @pytest.mark.mutual_exclusion
 def test_who_comes_later_has_a_higher_number(
@@ -284,6 +285,7 @@ def test_who_comes_later_has_a_higher_number(
     assert run(lambda: misordered_under(*moved, key, fault)) == []
 
 
+@pytest.mark.slow
 def test_not_where_the_data_are_gone_and_the_clock_was_set_back(
     run: Run, moved: tuple[Server, Clock], key: str
 ) -> None:

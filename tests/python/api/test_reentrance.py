@@ -58,6 +58,7 @@ async def take_and_leave(redis: Client, *keys: str) -> None:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waits", [False, True], ids=["free", "waited for"])
 @pytest.mark.wall_clock
 def test_a_nested_run_in_the_body_of_a_lock_that_was_just_granted(

@@ -131,6 +131,7 @@ def test_a_term_key_that_cannot_be_written(empty):
     assert check(url, "job").problems == WARNS
 
 
+@pytest.mark.slow
 def test_replicas(start):
     primary, replicas = start(), []
     for problems in WARNS, {}:
@@ -156,6 +157,7 @@ def test_replicas(start):
     assert check(primary.url).problems == {"replicas": "warning", "protection": "warning"}
 
 
+@pytest.mark.slow
 def test_a_replica_that_is_slower_than_the_first_wait(start, monkeypatch):
     primary = start()
     with SlowLine(primary) as line:

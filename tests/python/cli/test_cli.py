@@ -372,6 +372,7 @@ def cluster(any_server: Server) -> Iterator[Cluster]:
         yield cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("access", ["unix", "replica", "-@dangerous", "-cluster"])
 def test_a_cluster_from_any_node(invoke: Cli, cluster: Cluster, access: str) -> None:
     if access.startswith("-"):

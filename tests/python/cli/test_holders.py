@@ -135,6 +135,7 @@ def hanging(any_server: Server, key: str) -> Iterator[Any]:
     program.communicate()
 
 
+@pytest.mark.slow
 def test_a_holder_that_hangs(
     run: Run, any_server: Server, key: str, hanging: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:

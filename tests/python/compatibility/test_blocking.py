@@ -59,6 +59,7 @@ async def polls_again(form, lock, arguments):
     return await acquire(form, lock, arguments)
 
 
+@pytest.mark.slow
 @in_form
 async def test_waits_exactly_when_redis_py_does(form, key):
     client, admin = form.client(), form.server.admin()

@@ -125,6 +125,7 @@ async def test_cancellation_as_a_permit_arrives(scene):
     await scene.assert_free()
 
 
+@pytest.mark.slow
 @for_each(TASKS, SteppingLoop.run)
 @free_and_contended
 async def test_aclose(scene, contended):
@@ -191,6 +192,7 @@ def interrupted_when_due(trial):
         sys.setprofile(None)
 
 
+@pytest.mark.slow
 @for_each(THREADS)
 async def test_signal_at_each_call(scene, discarded):
     lock = scene.lock()
@@ -209,6 +211,7 @@ async def test_signal_at_each_call(scene, discarded):
     await at_every_step(scene, False, execute)
 
 
+@pytest.mark.slow
 @for_each([subject for subject in THREADS if subject.kind in ("small_semaphore", "rlock", "read")])
 @pytest.mark.parametrize("then", ["exit", "next block"])
 async def test_signal_in_an_inner_block(scene, then, discarded):
@@ -252,6 +255,7 @@ def handled():
     signal.signal(signal.SIGUSR1, previous)
 
 
+@pytest.mark.slow
 @for_each(THREADS, main_thread.run)
 @free_and_contended
 async def test_signal_at_each_message(scene, contended, handled, discarded):

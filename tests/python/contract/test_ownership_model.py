@@ -203,6 +203,7 @@ class Model:
         gc.collect(0)
 
 
+@pytest.mark.slow
 @for_each([subject for subject in CLASSES if subject.export != "Redisson"])
 @pytest.mark.mutual_exclusion
 async def test_random_programs(scene):

@@ -132,11 +132,13 @@ async def test_end_of_the_loop_or_program_releases(scene):
     await run_to_end("end_without_release", scene)
 
 
+@pytest.mark.slow
 @for_each()
 async def test_end_of_the_loop_or_program_in_a_block(scene):
     await run_to_end("end_in_block", scene)
 
 
+@pytest.mark.slow
 @for_each()
 async def test_end_of_the_loop_or_program_while_waiting(scene):
     rival = await scene.rival().entered()

@@ -69,6 +69,7 @@ def test_cancelled_at_each_iteration_behind_a_slow_server(
 # ---- renewals that fail ----
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fails", [1, 2, 4])
 @pytest.mark.wall_clock
 def test_renewals_cut_off_several_times_in_a_row(
@@ -87,6 +88,7 @@ def test_renewals_cut_off_several_times_in_a_row(
     assert told(caplog, key) == []
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_renewals_that_all_fail_end_with_the_lease(
     run: Run, key: str, caplog: pytest.LogCaptureFixture
@@ -204,6 +206,7 @@ def test_a_try_that_arrives_after_its_connection_was_given_up(
     run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_renewal_that_arrives_after_the_release_lengthens_nothing(
     run: Run, any_server: Server, proxy: Proxy, key: str

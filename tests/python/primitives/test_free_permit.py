@@ -60,6 +60,7 @@ def test_a_slow_attempt_continues_on_the_io_thread(any_server, key, monkeypatch)
         assert stats(client)["tries"] == 2
 
 
+@pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_blocks_end_their_own_permits_while_others_index_the_table(any_server, key):
     client, inside = redis.Redis(port=any_server.port), set()

@@ -127,6 +127,7 @@ def test_a_reentered_key_is_checked_too(form, names):
     form.run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_silence_after_the_first_key_is_not_reported_as_busy(run, any_server, names):
     async def main(client):

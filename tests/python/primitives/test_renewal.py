@@ -57,6 +57,7 @@ def test_a_hold_of_several_times_ex_keeps_its_key_twice(run: Run, server: Server
     run(main, server)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_renewals_come_at_a_third_of_ex(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
@@ -202,6 +203,7 @@ def test_many_leases_are_kept_over_one_connection(run: Run, any_server: Server, 
     run(main, any_server)
 
 
+@pytest.mark.slow
 @pytest.mark.exact
 @pytest.mark.wall_clock
 def test_locks_that_are_held_do_not_slow_others_down(run: Run, any_server: Server, key: str) -> None:
@@ -223,6 +225,7 @@ def test_locks_that_are_held_do_not_slow_others_down(run: Run, any_server: Serve
     run(main, any_server)
 
 
+@pytest.mark.slow
 def test_a_blocked_loop_that_nobody_watches_finds_its_lock_lost_and_that_is_final(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:

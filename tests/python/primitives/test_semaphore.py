@@ -101,6 +101,7 @@ def test_never_one_too_many(any_server: Server, key: str) -> None:
     assert 1 < most_at_once(output) <= 4
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_one_that_is_given_back_early_is_found(any_server: Server, key: str) -> None:
     """The judge finds the mistake."""
@@ -246,6 +247,7 @@ def test_who_waits_bears_an_outage(run: Run, any_server: Server, key: str) -> No
     run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_silent_server_takes_no_longer_than_the_limit(run: Run, any_server: Server, key: str) -> None:
     async def main() -> None:
@@ -341,6 +343,7 @@ def test_for_threads(any_server: Server, key: str) -> None:
     assert not any_server.admin().keys(f"{key}*permit-?")
 
 
+@pytest.mark.slow
 def test_a_thread_that_is_interrupted_keeps_no_permit(any_server: Server, key: str) -> None:
     """Ctrl-C while it waits."""
     with sync.Semaphore(redis.Redis(port=any_server.port), key, 1):

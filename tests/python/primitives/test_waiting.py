@@ -172,6 +172,7 @@ def test_a_second_release_of_the_former_holder_harms_nobody(run: Run, any_server
     run(main, any_server)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("first_ex", "second_ex"), [(3.0, 1.0), (1.0, 3.0)])
 @pytest.mark.exact
 @pytest.mark.wall_clock
@@ -248,6 +249,7 @@ def test_a_lost_lease_is_not_handed_on(run: Run, server: Server, key: str) -> No
     run(main, server)
 
 
+@pytest.mark.slow
 @pytest.mark.wall_clock
 def test_twenty_waiters_poll_as_five_clients(run: Run, any_server: Server, key: str) -> None:
     held_by_another(any_server, key)

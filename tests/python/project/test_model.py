@@ -30,7 +30,8 @@ def test_ten_thousand_steps_are_answered_alike(server: Server, model: Path) -> N
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("scenario", ["failover", pytest.param("timeouts", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("scenario", ["failover", "timeouts"])
 def test_wait_and_term_are_answered_alike(server_kind: str, model: Path, scenario: str) -> None:
     options = ("--repl-diskless-sync", "no", "--hz", "100")  # prompt synchronization and WAIT timeouts
     with running_server(server_kind, *options) as first, running_server(server_kind, *options) as second:

@@ -59,6 +59,7 @@ def succeed(run: "subprocess.CompletedProcess[str]") -> str:
 BUILD = ("setup.py", "--quiet", "build_ext", "--inplace")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compiler", ["/nonexistent/cc", "false"])
 def test_without_a_compiler_the_last_line_says_what_is_needed(tree: Path, compiler: str) -> None:
     run = python(*BUILD, cwd=tree, CC=compiler)
@@ -68,6 +69,7 @@ def test_without_a_compiler_the_last_line_says_what_is_needed(tree: Path, compil
     assert "was not built" in last and "apt-get install gcc python3-dev" in last
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("platform", "advice"), [("win32", "Visual Studio Build Tools"), ("darwin", "xcode-select --install")]
 )
@@ -87,6 +89,7 @@ runpy.run_path("setup.py")
     assert advice in run.stderr.splitlines()[-1] and "apt-get" not in run.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "said"),
     [
@@ -207,6 +210,7 @@ def test_without_a_network_the_last_line_says_so_and_what_to_do(tree: Path) -> N
     assert "Is there a network?" in last and "AIOREDLOCK_HIREDIS=system" in last
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("files", [None, "https://example.org/files"])
 def test_the_readme_has_no_dead_links_on_an_index(tree: Path, files: str | None) -> None:
     """The release workflow provides a base URL; without one, the links become text."""

@@ -81,6 +81,7 @@ print(f"{longest:.3f}")
 MOST = int(os.environ.get("AIOREDLOCK_TEST_CUTS", "1000"))
 
 
+@pytest.mark.slow
 @pytest.mark.portable
 @pytest.mark.parametrize("again", [0, 0.0002], ids=["once", "and again"])
 @pytest.mark.parametrize("kind", ["fresh", "common", "permit"])

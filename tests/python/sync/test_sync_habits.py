@@ -189,6 +189,7 @@ def main(client: redis.Redis) -> bool:
 """
 
 
+@pytest.mark.slow
 def test_types(tmp_path: Path) -> None:
     """mypy takes it where redis-py's is wanted."""
     pytest.importorskip("mypy")

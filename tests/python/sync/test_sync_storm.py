@@ -34,15 +34,18 @@ def storm(kind, faults, mode):
         print(run_clean(SOURCE, *arguments, program, mode, flags=(), timeout=SECONDS + 180))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [*FAULTS, "fork"])
 def test_one_fault(any_server, fault):
     storm(any_server.kind, [fault], callers.selected())
 
 
+@pytest.mark.slow
 @pytest.mark.portable
 def test_faults_together(any_server, caller_mode):
     storm(any_server.kind, FAULTS, caller_mode)
 
 
+@pytest.mark.slow
 def test_faults_together_with_forks(any_server):
     storm(any_server.kind, [*FAULTS, "fork"], callers.selected())
