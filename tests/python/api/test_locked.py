@@ -17,6 +17,7 @@ from unittest import mock
 
 import pytest
 import redis
+import redis.asyncio
 from support.forms import done
 from support.waiting import aeventually, eventually, iterations
 
@@ -233,33 +234,51 @@ def test_fastapi_resolves_string_annotations(form, locks):
     assert asyncio.run(post(api, "/2030-01-02", json={"id": 7})) == {"id": True}
 
 
+def examples_of(page):
+    text = (Path(__file__).parents[3] / "docs" / page).read_text()
+    return [textwrap.dedent(code) for code in re.findall(r"code-block:: python\n\n((?:   .*\n|\n)+)", text)]
+
+
 def test_the_examples_of_the_guide(run, any_server):
-    pytest.importorskip("fastapi")
-    pytest.importorskip("celery")
-    page = (
-        (Path(__file__).parents[3] / "docs/decorator.rst")
-        .read_text()
-        .replace("redis://localhost", any_server.url)
-    )
     guide = {"__name__": "guide"}
-    exec("".join(map(textwrap.dedent, re.findall(r"code-block:: python\n\n((?:   .*\n|\n)+)", page))), guide)
+    exec("".join(examples_of("decorator.rst")).replace("redis://localhost", any_server.url), guide)
 
     async def main():
-        async with guide["redis"] as client, guide["lifespan"](guide["api"]):
+        async with guide["redis"] as client:
             assert (await guide["refresh"](7), await guide["clean_up"]()) == ("refreshed 7", 42)
-            assert await post(guide["api"], "/orders/7/ship") == {"status": "shipped"}
-            async with client.lock("cleanup"), client.lock("lock:order:7"):
+            async with client.lock("lock:cleanup"):
                 assert await guide["clean_up"]() == 0
-                assert await post(guide["api"], "/orders/7/ship") == {"status": "busy"}
 
     run(main)
-    with guide["sync_redis"] as client, guide["app"]:
-        task = guide["import_orders"]
-        assert task.apply(["north"]).get() == "imported north"
-        with pytest.raises(TypeError, match="shop"):
-            task.delay()
-        with pytest.raises(TypeError, match="directly above"):
-            sync.locked(client, "k")(task)
+
+
+def test_an_endpoint_gets_its_client_after_startup_and_is_skipped_when_busy(run, any_server, key):
+    api = pytest.importorskip("fastapi").FastAPI()
+
+    @api.post("/orders/{order_id}/ship")
+    @locked(lambda: api.state.redis, key + ":{order_id}", skip=True, default={"status": "busy"})
+    async def ship(order_id: int) -> dict[str, str]:
+        return {"status": "shipped"}
+
+    async def main():
+        async with redis.asyncio.Redis.from_url(any_server.url) as api.state.redis:
+            assert await post(api, "/orders/7/ship") == {"status": "shipped"}
+            async with api.state.redis.lock(f"{key}:7"):
+                assert await post(api, "/orders/7/ship") == {"status": "busy"}
+
+    run(main)
+
+
+def test_the_celery_example_of_the_guide(app, client):
+    (example,) = (code for code in examples_of("integrations.rst") if "@app.task" in code)
+    guide = {"__name__": "guide", "app": app, "redis": client}
+    exec(example, guide)
+    task = guide["import_orders"]
+    assert task.apply(["north"]).get() == "imported north"
+    with pytest.raises(TypeError, match="shop"):
+        task.delay()
+    with pytest.raises(TypeError, match="directly above"):
+        sync.locked(client, "k")(task)
 
 
 # ---- situations from public bug reports against other libraries ----
