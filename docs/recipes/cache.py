@@ -25,7 +25,7 @@ async def cached(key: str, compute: Callable[[], Awaitable[bytes]]) -> bytes | s
 
 async def fill(key: str, compute: Callable[[], Awaitable[bytes]]) -> bytes | str:
     # Losing this lock only risks a duplicate computation, so it is not an error.
-    async with Lock(redis, f"{key}:lock", raise_on_release_error=False):
+    async with Lock(redis, f"lock:{key}", raise_on_release_error=False):
         value = await redis.get(key)  # another process may have filled it during the wait
         if value is None:
             value = await compute()
