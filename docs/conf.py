@@ -23,7 +23,7 @@ release = version = aioredlock_c.__version__
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 default_role = "code"  # docstrings use single backticks, which read better in help()
 nitpicky = True
-smartquotes = False
+smartquotes_action = "D"  # only dashes: Sphinx writes "--" after the name of a parameter
 
 # The build is offline, so it cannot link to the documentation of Python's built-in exceptions.
 nitpick_ignore = [("py:exc", name) for name in ("RuntimeError", "TimeoutError", "TypeError", "ValueError")]
@@ -38,6 +38,7 @@ toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_static_path = ["_static"]
+html_css_files = ["tables.css"]
 html_title = f"aioredlock_c {release}"
 
 
@@ -49,13 +50,20 @@ MIN_SHARED_WORDS = 12  # a shorter description is quicker to read again than to 
 DURATIONS = re.compile(
     r" ?Durations\sare\sseconds\s[^.]+\sobjects\.(?=\n\n)|(?<=\n)Durations are seconds [^.]+\. "
 )
-COMMON_ERRORS = (  # api-asyncio.rst describes them at its top
-    "TypeError: An argument has the wrong type, or the client is not supported.",
-    "ValueError: An argument is out of range.",
-    "RedisError: The server is unavailable or returned an error.",
-    "RedisError: The server returned an error, or was unavailable until the wait ended.",
-    "RedisError: The server returned an error, or was unavailable beyond the client's timeout and retries.",
+STATED_ONCE = (  # the API pages say this at their top
+    r"    TypeError: (An argument has the wrong type, or the|The) client is not supported\.\n",
+    r"    TypeError: `\w+` is not a (duration|`str`, `bytes`, `int` or `uuid.UUID`)\.\n",
+    r"    ValueError: (An argument|`\w+`|`\w+` or `\w+`) is out of range\.\n",
+    r"    ValueError: `blocking_timeout` is negative\.\n",
+    r"    RedisError: The server is unavailable or (returned an error|denied a command)\.\n",
+    r"    RedisError: The server returned an error, or was unavailable (until|beyond) [^.]+\.\n",
 )
+# A guide has the examples and explanations of these, and the reference links to it.
+WITH_A_GUIDE = {
+    f"aioredlock_c.{name}"
+    for name in ("RLock", "MultiLock", "ReadWriteLock", "Semaphore", "locked", "Relay", "protect_locks")
+}
+DESCRIPTION = re.compile(r"(?<=\n\n).*?(?=^Args:$)", re.DOTALL | re.MULTILINE)
 CALLBACK = re.compile(r"`on_lost\((?!lock)\w+, error\)`")
 # A name that follows "redis-py's" or "aioredlock-py's" is that library's class.
 NAME = re.compile(r"(-py's\s(?:\w+\s)?)?(?<!`)`(\w+)(\(\))?`(?!`)")
@@ -99,14 +107,18 @@ def shorten(app: object, what: str, name: str, value: object, options: object, l
     if what not in ("class", "function", "method"):
         return
     text = DURATIONS.sub("", "\n".join(lines) + "\n")
+    if name in WITH_A_GUIDE:
+        text = DESCRIPTION.sub("", text, count=1)
     if name.startswith(SYNC):
         counterpart = name.replace(SYNC, "aioredlock_c.")
         text = f"{summary_of(text)} :py:obj:`Details <{counterpart}>`\n\n{section_of(text, 'Attributes')}"
+    elif ".do_" in name:  # redis-py's extension points
+        text = f"{summary_of(text)}\n"
     elif (first := first_use.setdefault(text, name)) != name:
-        text = f"{summary_of(text)} See {link_to(first)}.\n"
+        text = f"The same as {link_to(first)}.\n"
     elif arguments := section_of(text, "Args"):
         text = text.replace(arguments, share_arguments(name, arguments))
-    text = "\n".join(line for line in text.split("\n") if line.strip() not in COMMON_ERRORS)
+    text = re.sub("|".join(STATED_ONCE), "", text)
     lines[:] = re.sub(r"\nRaises:\n(?!    )", "", text).split("\n")
 
 
