@@ -1,0 +1,69 @@
+"""The names and scripts that processes of different releases share on a server. None of them may change."""
+
+import hashlib
+
+import pytest
+
+from aioredlock_c import _core, _keys
+from aioredlock_c._primitives.board_scripts import PEEK_BOARD, UPDATE_BOARD
+from aioredlock_c._primitives.reader_scripts import DRAIN_READERS, LIST_READERS, UPDATE_READERS
+from aioredlock_c._session.misconfiguration import EXCHANGE_SETTINGS
+from aioredlock_c._transport.queries import FENCE_SCRIPT
+
+
+@pytest.mark.parametrize(
+    ("derived", "literal"),
+    [
+        (_keys.REDISSON_PREFIX + "job", "redisson:job"),
+        ("job" + _keys.AT_LEAST_SUFFIX, "job:arl-at-least"),
+        (_keys.permit_key("api", 3), "api:permit-3"),
+        (_keys.queue_key("job", cluster=False), "job:arl-queue"),
+        (_keys.queue_key("job", cluster=True), "{job}:arl-queue"),
+        (_keys.queue_key("{a}job", cluster=True), "{a}job:arl-queue"),
+        (_keys.queue_key("a}job", cluster=True), "a}job"),
+        (_keys.scratch_key("job", 255, cluster=False), "job:arl-queue:00000000000000ff"),
+        (_keys.fence_key("job", cluster=False), "job:arl-fence"),
+        (_keys.fence_key("job", cluster=True), "{job}:arl-fence"),
+        (_keys.related_key("job", _keys.TURN, cluster=False), "job:arl-turn"),
+        (_keys.related_key("job", _keys.READERS, cluster=True), "{job}:arl.readers"),
+        (_keys.related_key("{a}job", _keys.READERS, cluster=True), "{a}job:arl-readers"),
+        (_keys.related_key("a}job", _keys.READERS, cluster=True), None),
+        (_keys.TERM_KEY, b"arl-term:v2"),
+        (_keys.cluster_term_key(7), b"arl-term:v2:{7}"),
+        (_keys.tagged_term_key("job"), b"arl-term:v2:{job}"),
+        (_keys.settings_key(_keys.TERM_KEY), b"arl-term:v2:settings"),
+        (_keys.LEGACY_TERM_KEY, b"arl-term"),
+        (_keys.legacy_cluster_term_key(7), b"arl-term:7"),
+    ],
+)
+def test_a_name_on_the_server(derived, literal):
+    assert derived == literal
+
+
+def test_the_scripts_that_keep_shared_state():
+    """After a deliberate change, run test_earlier_releases.py before you update a digest."""
+    texts = {name: text for name, (text, _) in _core._scripts().items()} | {
+        "DRAIN_READERS": DRAIN_READERS.text,
+        "EXCHANGE_SETTINGS": EXCHANGE_SETTINGS,
+        "FENCE_SCRIPT": FENCE_SCRIPT,
+        "LIST_READERS": LIST_READERS.text,
+        "PEEK_BOARD": PEEK_BOARD.text,
+        "UPDATE_BOARD": UPDATE_BOARD.text,
+        "UPDATE_READERS": UPDATE_READERS.text,
+    }
+    assert {name: hashlib.sha1(text.encode()).hexdigest() for name, text in texts.items()} == {
+        "CHECK": "93a7728f2261fbedd6d541e8cc0239b0084cc7d5",
+        "DRAIN_READERS": "9e4ba45a09755ad8fc18e725caa7c837d6a1e96e",
+        "EXCHANGE_SETTINGS": "42face341e4dd2340120823653979741a4c0cbb4",
+        "FENCE_SCRIPT": "78efada101aa890f4e0fa03deca6cae722d55d18",
+        "LEGACY_TERM": "b1a9f071a07983279fa6f6346a6fffd73e504422",
+        "LIST_READERS": "e676ec5e07ef4f7fd38ff90da074688af758f772",
+        "PEEK_BOARD": "596d6772f3ea5956c27e1bdaeded2ff85f662caf",
+        "QUEUE": "4da81504b83589273d71b427249761198447a502",
+        "RELEASE": "61c8997f7d1fb0f4ddcf85819eb4fc1768823ba7",
+        "RENEW": "0c0b011297e9d3bef0d56953b616b699333365fe",
+        "REPLICATED_CHECK": "b930cd63a552dd3ffa0b2d731775288efaf94702",
+        "TERM": "23902f340cccafb0aa52aa7f5178a60c9f5dbb47",
+        "UPDATE_BOARD": "7043d1599d532108378dae0a587c66b2d01ae080",
+        "UPDATE_READERS": "901f9ab05a597f45418c8d776794f6a7080825d6",
+    }
