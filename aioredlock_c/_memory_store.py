@@ -13,7 +13,7 @@ from redis.exceptions import ResponseError
 from . import _core
 from ._compat.clock import lease_time
 from ._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, related_key
-from ._primitives.reader_scripts import DRAIN_READERS, LIST_READERS, UPDATE_READERS
+from ._primitives.read_write.scripts import DRAIN_READERS, LIST_READERS, UPDATE_READERS
 from ._transport.queries import FENCE_SCRIPT, KEY_TTL
 from ._transport.resp import CAN_RENEW
 

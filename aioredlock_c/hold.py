@@ -9,7 +9,7 @@ from ._api import holding
 from ._api.aio_base import TASK_RUNNER, release_hold
 from ._api.reentrant_base import HoldBase
 from ._arguments import LockName
-from ._primitives.on_lost import BlockCanceller
+from ._holds.on_lost import BlockCanceller
 
 if TYPE_CHECKING:
     from typing_extensions import Self

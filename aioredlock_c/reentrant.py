@@ -11,9 +11,9 @@ from ._api.aio_shared import SharedByTasks
 from ._api.reentrant_base import MultiLockKind, ReadWriteKind, ReentrantBase, RLockKind, reentrant_options
 from ._arguments import LockName, Seconds
 from ._compat.introspection import hide_var_keywords
+from ._holds.group import HoldGroup
+from ._holds.owners import Mode
 from ._options import DEFAULT_STALL_LIMIT, DEFAULT_TTL, LockOptions
-from ._primitives.hold_group import HoldGroup
-from ._primitives.owners import Mode
 from ._transport.clients import AsyncClient
 from .hold import Hold
 

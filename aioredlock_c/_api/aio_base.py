@@ -19,10 +19,10 @@ from .._compat.event_loop import require_loop
 from .._compat.frames import Carrier, Scope, scope_of
 from .._compat.introspection import CoroutineMethod
 from .._events import observe
+from .._holds.key import KeyHold
+from .._holds.on_lost import BlockCanceller, LoopCallback
+from .._holds.owners import task_lineage
 from .._options import LockOptions, RedissonOptions, WaitPolicy
-from .._primitives.hold import KeyHold
-from .._primitives.on_lost import BlockCanceller, LoopCallback
-from .._primitives.owners import task_lineage
 from .._transport.clients import Client
 from .._transport.prefixes import may_rewrite_keys, resolve_key
 from .._transport.queries import Query, key_exists, key_value, send

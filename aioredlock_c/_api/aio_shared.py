@@ -12,9 +12,9 @@ from .._compat.event_loop import sleep
 from .._compat.frames import Scope, scope_of
 from .._core import _acquirers, _add_acquirer
 from .._events import observe
+from .._holds.owners import Caller, calling_task
 from .._options import WaitPolicy
 from .._primitives.deadline import MIN_WAIT
-from .._primitives.owners import Caller, calling_task
 from .._transport.prefixes import may_rewrite_keys
 from . import holding
 from .aio_base import OnLost, check_cancellable, resolve

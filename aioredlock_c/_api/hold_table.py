@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar, cast
 
 from .._compat.frames import Scope
-from .._primitives.hold import KeyHold
-from .._primitives.protocols import CallerRef
+from .._holds.base import CallerRef
+from .._holds.key import KeyHold
 from .holding import AnyHold
 from .ownership import ended_by_exit, is_manual
 

@@ -7,12 +7,12 @@ from typing import TypeAlias
 from .. import _arguments
 from .._arguments import Seconds
 from .._events import Observation
+from .._holds.base import LossCallback
+from .._holds.group import HoldGroup
+from .._holds.key import KeyHold, ReleaseOutcome
+from .._holds.on_lost import BlockCanceller
 from .._log import log, printable
 from .._options import LockOptions, RedissonOptions, WaitLimit
-from .._primitives.hold import KeyHold, ReleaseOutcome
-from .._primitives.hold_group import HoldGroup
-from .._primitives.on_lost import BlockCanceller
-from .._primitives.protocols import LossCallback
 from .._transport.errors import cause_of
 from .._transport.queries import fencing_token
 from ..exceptions import LockError, LockLostError, LockNotAcquiredError, lock_error

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Protocol, TypeVar
 
 from .._compat.frames import Carrier, Scope, current_stack, ends_from_elsewhere, generators_of, is_suspended
-from .._primitives.hold import KeyHold
-from .._primitives.protocols import CallerRef, has_ended
+from .._holds.base import CallerRef, has_ended
+from .._holds.key import KeyHold
 
 # How many acquisitions a Lock keeps that are probably never finished, such as those left to expire.
 MAX_LEFT_BEHIND = 32

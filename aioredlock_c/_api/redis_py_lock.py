@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, TypeVar, ove
 
 from .. import _arguments
 from .._arguments import LockName, Seconds
+from .._holds.key import NOT_HELD, KeyHold
 from .._options import LockOptions, WaitLimit, WaitPolicy, lock_options
-from .._primitives.hold import NOT_HELD, KeyHold
 from .._session.long_waits import log_key_without_ttl
 from .._transport.clients import Client
 from .._transport.detect import effective_client, encoding_of, pools_of

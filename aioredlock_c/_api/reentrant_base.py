@@ -9,14 +9,14 @@ from typing import NoReturn, SupportsIndex
 from .. import _arguments
 from .._arguments import LockName, Seconds
 from .._compat.frames import Scope
+from .._holds.group import Algorithm, HoldGroup
+from .._holds.key import KeyHold
+from .._holds.mutex import Mutex
+from .._holds.owners import Caller, Mode
 from .._options import DEFAULT_STALL_LIMIT, DEFAULT_TTL, LockOptions, WaitPolicy, lock_options
-from .._primitives.all_of import acquire_all, acquire_one
-from .._primitives.hold import KeyHold
-from .._primitives.hold_group import Algorithm, HoldGroup
-from .._primitives.mutex import Mutex
-from .._primitives.owners import Caller, Mode
-from .._primitives.read_write import ReadWrite, check_supported, has_readers
-from .._primitives.read_write_holds import ReaderHold
+from .._primitives.all_of.primitive import acquire_all, acquire_one
+from .._primitives.read_write.holds import ReaderHold
+from .._primitives.read_write.primitive import ReadWrite, check_supported, has_readers
 from .._transport.clients import Client
 from .._transport.detect import pools_of
 from .._transport.prefixes import decoded

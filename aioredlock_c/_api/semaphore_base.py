@@ -7,14 +7,14 @@ from typing import SupportsIndex
 
 from .. import _arguments
 from .._compat.frames import Scope
+from .._holds.key import KeyHold
+from .._holds.owners import Caller
 from .._keys import permit_key
 from .._options import LockOptions, WaitPolicy
-from .._primitives.any_of import AnyOf
-from .._primitives.any_permit import acquire_through_broker
-from .._primitives.board import Board
-from .._primitives.hold import KeyHold
-from .._primitives.owners import Caller
-from .._primitives.permits import MAX_WITHOUT_BOARD, Cursor, Permits
+from .._primitives.semaphore.any_of import AnyOf
+from .._primitives.semaphore.board import Board
+from .._primitives.semaphore.permits import MAX_WITHOUT_BOARD, Cursor, Permits
+from .._primitives.semaphore.primitive import acquire_through_broker
 from .._transport.clients import Client
 from .._transport.detect import pools_of
 from .._transport.queries import key_exists

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, ClassVar, Generic
 
 from .._compat.frames import Scope
+from .._holds.owners import Caller
 from .._options import LockOptions, WaitPolicy
-from .._primitives.owners import Caller
 from .._transport.clients import Client
 from .._transport.detect import effective_client, may_rewrite_keys
 from .._transport.prefixes import decoded

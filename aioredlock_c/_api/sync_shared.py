@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from .._compat.frames import Scope, scope_of
 from .._core import SignalGuard
 from .._events import observe
+from .._holds.operation import Taskless
+from .._holds.owners import Caller, begin_thread_acquire, calling_thread
 from .._options import WaitPolicy
 from .._portal.call import Call
 from .._portal.thread import on_io_thread, submit
-from .._primitives.any_of import AnyOf
-from .._primitives.operation import Taskless
-from .._primitives.owners import Caller, begin_thread_acquire, calling_thread
+from .._primitives.semaphore.any_of import AnyOf
 from .._transport.prefixes import may_rewrite_keys
 from . import holding
 from .hold_table import Entry, HoldT

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 from typing import TypeAlias
 
 from .._compat.frames import Scope
-from .._primitives.hold import KeyHold
-from .._primitives.owners import calling_thread
-from .._primitives.protocols import CallerRef
+from .._holds.base import CallerRef
+from .._holds.key import KeyHold
+from .._holds.owners import calling_thread
 from . import ownership
 
 Local: TypeAlias = threading.local | SimpleNamespace  # `lock.local`, which the application may replace

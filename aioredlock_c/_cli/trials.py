@@ -13,7 +13,7 @@ from redis.exceptions import InvalidResponse, RedisError
 
 from .. import _core
 from .._keys import BOARD_ROLES, READERS, TURN, fence_key, permit_key, queue_key, related_key
-from .._primitives.permits import MAX_WITHOUT_BOARD
+from .._primitives.semaphore.permits import MAX_WITHOUT_BOARD
 from .._session import shards
 from .._session.probe import CAN_QUEUE
 from .._transport.resp import CAN_RENEW

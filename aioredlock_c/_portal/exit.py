@@ -7,8 +7,8 @@ import weakref
 from asyncio import sleep  # applications' tests replace asyncio.sleep
 
 from .._compat import gevent
+from .._holds.key import KeyHold
 from .._log import log
-from .._primitives.hold import KeyHold
 from .call import cancel_pending
 from .thread import DRAIN_POLL_INTERVAL, on_exit
 

@@ -14,14 +14,14 @@ from .._api.sync_shared import Progress, SharedByThreads
 from .._arguments import LockName, Seconds
 from .._compat.frames import Scope
 from .._compat.introspection import hide_var_keywords
+from .._holds.group import HoldGroup
+from .._holds.key import KeyHold
+from .._holds.on_lost import ThreadCallback
+from .._holds.operation import Taskless
+from .._holds.owners import Caller, Mode, calling_thread
 from .._options import DEFAULT_TTL, LockOptions
 from .._portal.call import call
 from .._portal.exit import release_at_exit
-from .._primitives.hold import KeyHold
-from .._primitives.hold_group import HoldGroup
-from .._primitives.on_lost import ThreadCallback
-from .._primitives.operation import Taskless
-from .._primitives.owners import Caller, Mode, calling_thread
 from .._transport.clients import SyncClient
 from ..exceptions import LockLostError
 from .hold import Hold

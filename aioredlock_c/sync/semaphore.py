@@ -14,14 +14,14 @@ from .._api.sync_shared import Progress, SharedByThreads
 from .._arguments import Seconds
 from .._compat.frames import Scope
 from .._compat.introspection import hide_var_keywords
+from .._holds.key import KeyHold
+from .._holds.operation import Taskless
+from .._holds.owners import Caller, calling_thread
 from .._options import WaitPolicy, lock_options
 from .._portal.call import Call, call
 from .._portal.thread import io_thread
-from .._primitives.any_of import AnyOf
-from .._primitives.hold import KeyHold
-from .._primitives.operation import Taskless
-from .._primitives.owners import Caller, calling_thread
-from .._primitives.permits import MAX_WITHOUT_BOARD
+from .._primitives.semaphore.any_of import AnyOf
+from .._primitives.semaphore.permits import MAX_WITHOUT_BOARD
 from .._transport.clients import SyncClient
 from ..exceptions import LockLostError
 from .lock import Lock

@@ -191,6 +191,7 @@ FLOORS = [
     {"_api"},
     {"_portal"},
     {"_primitives"},
+    {"_holds"},
     {"_session"},
     {"_events", "_options", "_transport"},
     {"_arguments"},

@@ -15,8 +15,8 @@ WORDS = set(re.findall(r"[\w-]+", PAGE))
 # The folders whose modules talk to a server on behalf of locks.
 MODULES = [
     path
-    for folder in ("_primitives", "_session", "_transport")
-    for path in sorted((ROOT / "aioredlock_c" / folder).glob("*.py"))
+    for folder in ("_holds", "_primitives", "_session", "_transport")
+    for path in sorted((ROOT / "aioredlock_c" / folder).rglob("*.py"))
 ]
 LUA_CALL = re.compile(r"redis\.p?call\(")
 COMMAND_WORD = re.compile(r"[A-Z][A-Z-]{2,}( [A-Z-]+)*")
@@ -24,7 +24,7 @@ COMMAND_WORD = re.compile(r"[A-Z][A-Z-]{2,}( [A-Z-]+)*")
 
 def scripts_of(path: Path) -> dict[str, str]:
     """Return the Lua texts that a module defines, by name."""
-    module = importlib.import_module(f"aioredlock_c.{path.parent.name}.{path.stem}")
+    module = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
     values = {
         name: getattr(module, name) for name in re.findall(r"^(\w+) = ", path.read_text(), re.MULTILINE)
     }

@@ -15,7 +15,7 @@ from support.waiting import eventually
 
 from aioredlock_c import Lock, LockError, LockLostError, stats, sync
 from aioredlock_c._api.ownership import MAX_LEFT_BEHIND
-from aioredlock_c._primitives.hold import KeyHold
+from aioredlock_c._holds.key import KeyHold
 
 pytestmark = pytest.mark.portable
 

@@ -16,8 +16,8 @@ from support.waiting import aeventually, eventually
 
 import aioredlock_c
 from aioredlock_c import Lock, ReadWriteLock, Semaphore, protect_locks
-from aioredlock_c._primitives.board_scripts import UPDATE_BOARD
-from aioredlock_c._primitives.reader_scripts import DRAIN_READERS, LIST_READERS, UPDATE_READERS
+from aioredlock_c._primitives.read_write.scripts import DRAIN_READERS, LIST_READERS, UPDATE_READERS
+from aioredlock_c._primitives.semaphore.scripts import UPDATE_BOARD
 
 LOCKS = "~job* +set +get +del +pexpire +pttl +eval +evalsha"
 LISTS = "+lpop +rpush +lrem +lpos"

@@ -66,7 +66,7 @@ MUTANTS = [
     Mutant(
         "large_semaphore-tasks",
         "a cancelled waiter keeps the permit that has just arrived",
-        "_primitives/any_permit.py",
+        "_primitives/semaphore/primitive.py",
         "request.outcome.abandon()",
         "globals()[str(id(request))] = request.outcome",
         "test_every_step.py::test_cancellation_as_a_permit_arrives",
@@ -75,7 +75,7 @@ MUTANTS = [
     Mutant(
         "rlock-tasks",
         "a loss is not reported",
-        "_primitives/hold_group.py",
+        "_holds/group.py",
         "self._record_loss([hold])",
         "pass",
         "test_failures.py::test_loss_of_any_key_is_reported_once",
@@ -84,7 +84,7 @@ MUTANTS = [
     Mutant(
         "multi-threads",
         "the last key is not locked",
-        "_primitives/all_of.py",
+        "_primitives/all_of/primitive.py",
         "sorted(by_key.items())",
         "sorted(by_key.items())[:-1]",
         "test_basics.py::test_takes_turns_with_its_rivals",
@@ -93,7 +93,7 @@ MUTANTS = [
     Mutant(
         "read-tasks",
         "a cancelled reader stays in the set",
-        "_primitives/read_write_holds.py",
+        "_primitives/read_write/holds.py",
         "self._may_be_member = False\n            self._leaving =",
         "self._may_be_member = False\n            if self.reader_id in self.readers._members: self._leaving =",
         "test_every_step.py::test_cancellation[once-free-read-tasks]",
@@ -102,7 +102,7 @@ MUTANTS = [
     Mutant(
         "write-threads",
         "a writer does not wait for readers",
-        "_primitives/reader_scripts.py",
+        "_primitives/read_write/scripts.py",
         "MAX_READERS = '100'",
         "MAX_READERS = '0'",
         "test_basics.py::test_takes_turns_with_its_rivals",

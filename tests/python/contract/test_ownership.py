@@ -11,8 +11,8 @@ from support.exclusion import assert_exclusive
 from support.forms import done
 
 from aioredlock_c import LockError, LockLostError, LockNotAcquiredError, stats
+from aioredlock_c._holds import deadlock
 from aioredlock_c._portal.call import call
-from aioredlock_c._primitives import deadlock
 from contract.actors import Actor, Block, as_context_manager, on_new_actor
 from contract.holder import Holder, finished, in_thread, start_block
 from contract.scene import for_each, until

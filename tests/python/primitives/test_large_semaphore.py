@@ -12,9 +12,10 @@ from support.servers import running_server
 from support.waiting import aeventually
 
 from aioredlock_c import LockLostError, Relay, Semaphore, aclose, protect_locks, stats, testing
-from aioredlock_c._primitives import deadline, permit_broker
-from aioredlock_c._primitives.board import Board, Demand
-from aioredlock_c._primitives.permit_search import Search
+from aioredlock_c._primitives import deadline
+from aioredlock_c._primitives.semaphore import broker as permit_broker
+from aioredlock_c._primitives.semaphore.board import Board, Demand
+from aioredlock_c._primitives.semaphore.search import Search
 from aioredlock_c._session.session import Session
 
 LIMIT, HUGE = 20, 10**9

@@ -15,7 +15,7 @@ from support.waiting import aeventually, eventually
 
 from aioredlock_c import LockLostError, ReadWriteLock, Relay, RLock, aclose, protect_locks, stats
 from aioredlock_c._keys import READERS, related_key
-from aioredlock_c._primitives.reader_scripts import UPDATE_READERS
+from aioredlock_c._primitives.read_write.scripts import UPDATE_READERS
 
 pytestmark = pytest.mark.portable
 

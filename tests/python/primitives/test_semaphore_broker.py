@@ -10,7 +10,8 @@ from support.servers import running_server
 from support.waiting import aeventually, iterations
 
 from aioredlock_c import Relay, Semaphore, aclose, stats, testing
-from aioredlock_c._primitives import board, permit_broker
+from aioredlock_c._primitives.semaphore import board
+from aioredlock_c._primitives.semaphore import broker as permit_broker
 
 LIMIT, WAITERS = 12, 60
 

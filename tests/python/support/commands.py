@@ -3,7 +3,7 @@
 import asyncio
 
 from aioredlock_c import Relay
-from aioredlock_c._primitives.reader_scripts import DRAIN_READERS, UPDATE_READERS
+from aioredlock_c._primitives.read_write.scripts import DRAIN_READERS, UPDATE_READERS
 
 
 def kind_of(command):

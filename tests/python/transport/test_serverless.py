@@ -24,7 +24,7 @@ import aioredlock_c
 import aioredlock_c.sync
 from aioredlock_c import Lock, Redisson, protect_locks
 from aioredlock_c.__main__ import main as command_line
-from aioredlock_c._primitives import read_write_holds
+from aioredlock_c._primitives.read_write import holds as read_write_holds
 from aioredlock_c._session.probe import can_queue
 from aioredlock_c._session.shards import SAMPLE_CHANNELS
 from aioredlock_c._transport.base import Route

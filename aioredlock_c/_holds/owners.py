@@ -15,9 +15,9 @@ from .._core import _acquirers, _fork_generation
 from .._log import log
 from .._transport.detect import effective_client
 from .._transport.redis_py import pool_or_client
-from .inner_hold import InnerHold
+from .base import CallerRef, Owner, ThreadId
+from .inner import InnerHold
 from .mutex import Mutex
-from .protocols import CallerRef, Owner, ThreadId
 
 Mode: TypeAlias = Literal["exclusive", "read", "write"]
 _KeyId: TypeAlias = tuple[int, int, str, Mode]

@@ -5,12 +5,12 @@ from __future__ import annotations
 import functools
 from collections.abc import Sequence
 
-from .._options import WaitPolicy
-from .hold_group import HoldGroup
-from .inner_hold import InnerHold
-from .mutex import Mutex
-from .owners import Caller
-from .steps import BusyError, Steps, run_steps
+from ..._holds.group import HoldGroup
+from ..._holds.inner import InnerHold
+from ..._holds.mutex import Mutex
+from ..._holds.owners import Caller
+from ..._options import WaitPolicy
+from ..steps import BusyError, Steps, run_steps
 
 
 async def acquire_one(mutex: Mutex, group: HoldGroup, caller: Caller, wait: WaitPolicy) -> bool:

@@ -12,7 +12,7 @@ from .._log import log
 from .._session.session import Session
 from .._transport.clients import Client
 from .._transport.queries import key_value, send
-from .protocols import has_ended
+from .base import has_ended
 
 CONFIRM_DELAY = 0.02  # seconds until a suspected self-deadlock is confirmed; a faster acquire needs no query
 CONFIRM_RETRY_DELAY = 1.0  # seconds before a confirmation that has failed is repeated

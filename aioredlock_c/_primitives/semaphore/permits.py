@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from .._compat.event_loop import jitter
-from .._keys import permit_key
-from .._options import LockOptions
-from .._transport.clients import Client
-from .._transport.detect import effective_client
-from .._transport.relay import Relay
-from .mutex import Mutex
+from ..._compat.event_loop import jitter
+from ..._holds.mutex import Mutex
+from ..._keys import permit_key
+from ..._options import LockOptions
+from ..._transport.clients import Client
+from ..._transport.detect import effective_client
+from ..._transport.relay import Relay
 
 MAX_WITHOUT_BOARD = 8  # permits; for so few, trying each one is cheaper
 

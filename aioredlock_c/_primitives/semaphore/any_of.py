@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from .._core import Operation
-from .._options import ONE_ATTEMPT, WaitLimit, WaitPolicy
-from .._session.silence import reply_timeout
-from .._transport.detect import known_pool
-from .._transport.errors import SERVER_FAILURES
-from .deadline import Deadline
-from .hold import KeyHold
-from .operation import Begun
+from ..._core import Operation
+from ..._holds.base import Owner
+from ..._holds.key import KeyHold
+from ..._holds.operation import Begun
+from ..._options import ONE_ATTEMPT, WaitLimit, WaitPolicy
+from ..._session.silence import reply_timeout
+from ..._transport.detect import known_pool
+from ..._transport.errors import SERVER_FAILURES
+from ..deadline import Deadline
 from .permits import Cursor, Permits
-from .protocols import Owner
 
 MAX_ORDERED = 4  # so few permits are searched in order; collisions cannot cost many round trips
 MIN_SEARCH_TIME = 0.25  # seconds that a search gets even if the wait timeout is shorter, like a first attempt

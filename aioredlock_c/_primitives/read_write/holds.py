@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from .._log import log
-from .._session.renewal import preconditions
-from .._session.silence import wait_for_reply
-from .hold import REASON_DELETED
-from .inner_hold import CLEANUP_TIMEOUT, InnerHold
-from .operation import Batch
+from ..._holds.inner import CLEANUP_TIMEOUT, InnerHold
+from ..._holds.key import REASON_DELETED
+from ..._holds.operation import Batch
+from ..._log import log
+from ..._session.renewal import preconditions
+from ..._session.silence import wait_for_reply
 from .reader_set import NO_UUID, ReaderSet, Request
 
 

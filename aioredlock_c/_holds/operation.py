@@ -9,7 +9,7 @@ from typing import Generic, Protocol, TypeVar
 from .._core import Operation
 from .._session.session import Session
 from .._session.silence import wait_for_reply
-from .hold import KeyHold
+from .key import KeyHold
 
 T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)

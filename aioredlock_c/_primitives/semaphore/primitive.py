@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from .._compat import clock
-from .._options import ONE_ATTEMPT, WaitLimit, WaitPolicy
-from .._session.protection import is_protected
-from .._session.silence import wait_for_reply
-from .._session.stats import Tally
-from .._transport.errors import cause_of, reword, with_message
-from .deadline import Deadline
-from .hold import KeyHold
-from .permit_broker import BOARD_TICK, Broker, broker_of
-from .permit_hold import PermitHold
-from .permit_requests import FinishedError, Refusal, Request
+from ..._compat import clock
+from ..._holds.key import KeyHold
+from ..._options import ONE_ATTEMPT, WaitLimit, WaitPolicy
+from ..._session.protection import is_protected
+from ..._session.silence import wait_for_reply
+from ..._session.stats import Tally
+from ..._transport.errors import cause_of, reword, with_message
+from ..deadline import Deadline
+from .broker import BOARD_TICK, Broker, broker_of
+from .hold import PermitHold
 from .permits import Cursor, Permits
+from .requests import FinishedError, Refusal, Request
 
 
 async def acquire_through_broker(permits: Permits, cursor: Cursor, wait: WaitPolicy) -> KeyHold | None:

@@ -6,8 +6,8 @@ import itertools
 import weakref
 from collections.abc import Mapping
 
+from ..._holds.key import KeyHold
 from .board import FREE, MAX_CLAIM, UNKNOWN
-from .hold import KeyHold
 
 MAX_REPORTS = 1000  # claims in one script, which a renewal cannot overtake
 

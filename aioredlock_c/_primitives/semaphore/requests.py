@@ -9,9 +9,9 @@ from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from .._options import LockOptions
-from .hold import KeyHold
-from .permit_hold import PermitHold
+from ..._holds.key import KeyHold
+from ..._options import LockOptions
+from .hold import PermitHold
 from .permits import Cursor, Permits
 
 Lease: TypeAlias = tuple[float, bool, float]

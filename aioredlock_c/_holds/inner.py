@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Protocol
 from .._compat.frames import Scope, is_suspended
 from .._session.session import Session
 from .._transport.errors import Cause
-from .hold import Failure, KeyHold
+from .base import Owner
+from .key import Failure, KeyHold
 from .mutex import Mutex
 from .operation import Batch
-from .protocols import Owner
 
 if TYPE_CHECKING:
     from typing_extensions import Self

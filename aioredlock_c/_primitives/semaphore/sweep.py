@@ -5,10 +5,10 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator
 
-from .permit_claims import Claims
-from .permit_requests import Refusal, Request, Requests
-from .permit_search import Search
+from .claims import Claims
 from .permits import Permits
+from .requests import Refusal, Request, Requests
+from .search import Search
 
 MAX_ATTEMPTS = 1000  # at a time
 

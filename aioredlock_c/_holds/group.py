@@ -14,11 +14,11 @@ from .._options import WaitPolicy
 from .._session.stats import Tally
 from .._transport.clients import Client
 from ..exceptions import LockError, LockLostError, Reason, lock_error
-from .hold import NOT_HELD, ReleaseOutcome
-from .inner_hold import InnerHold, KeyUser
+from .base import LossCallback
+from .inner import InnerHold, KeyUser
+from .key import NOT_HELD, ReleaseOutcome
 from .operation import release_together
 from .owners import Caller
-from .protocols import LossCallback
 
 # Adds the keys of a lock to a group. It returns False if the wait ends first.
 Algorithm: TypeAlias = Callable[["HoldGroup", Caller, WaitPolicy], Awaitable[bool]]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import contextlib
 from dataclasses import dataclass
 
-from .inner_hold import InnerHold
-from .steps import Steps
+from ..._holds.inner import InnerHold
+from ..steps import Steps
 
 
 class _InvitedError(Exception):

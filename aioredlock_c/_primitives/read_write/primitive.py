@@ -13,22 +13,22 @@ import weakref
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from .._core import _fork_generation
-from .._keys import READERS, TURN, related_key
-from .._options import WaitPolicy
-from .._session.protection import is_protected
-from .._transport.clients import Client
-from .._transport.detect import effective_client, is_cluster
-from .._transport.queries import PTTL_NO_KEY, run_script, server_key_ttl
-from .._transport.redis_py import pool_or_client
-from .hold_group import HoldGroup
-from .inner_hold import InnerHold
-from .mutex import Mutex
-from .owners import Caller, Mode
-from .read_write_holds import ReaderHold, RelatedHold, WriterHold
-from .reader_scripts import DRAIN_READERS, LIST_READERS
+from ..._core import _fork_generation
+from ..._holds.group import HoldGroup
+from ..._holds.inner import InnerHold
+from ..._holds.mutex import Mutex
+from ..._holds.owners import Caller, Mode
+from ..._keys import READERS, TURN, related_key
+from ..._options import WaitPolicy
+from ..._session.protection import is_protected
+from ..._transport.clients import Client
+from ..._transport.detect import effective_client, is_cluster
+from ..._transport.queries import PTTL_NO_KEY, run_script, server_key_ttl
+from ..._transport.redis_py import pool_or_client
+from ..steps import BusyError, RestartError, Steps, run_steps
+from .holds import ReaderHold, RelatedHold, WriterHold
 from .reader_set import ReaderSet
-from .steps import BusyError, RestartError, Steps, run_steps
+from .scripts import DRAIN_READERS, LIST_READERS
 
 HoldT = TypeVar("HoldT", bound=RelatedHold)
 

@@ -18,8 +18,8 @@ from .._session.session import Session, session_of
 from .._transport.clients import Client
 from .._transport.errors import Cause
 from ..exceptions import LockError, LockLostError, LockNotOwnedError, Reason, lock_error
+from .base import LossCallback
 from .deadlock import check_self_wait
-from .protocols import LossCallback
 
 # The text of an error reply, or the exception that a relay's client raised for it.
 Failure: TypeAlias = str | Exception | None

@@ -9,25 +9,25 @@ import os
 import weakref
 from collections.abc import Hashable
 
-from .._compat import clock
-from .._compat.event_loop import running_loop, start_task
-from .._core import _fork_generation
-from .._options import lock_options
-from .._session.session import Session
-from .._session.silence import wait_for_reply
-from .._transport.detect import effective_client
-from .._transport.errors import cause_of, is_transient
-from .._transport.redis_py import closed_error, pool_or_client
+from ..._compat import clock
+from ..._compat.event_loop import running_loop, start_task
+from ..._core import _fork_generation
+from ..._holds.inner import CLEANUP_TIMEOUT, InnerHold
+from ..._holds.key import KeyHold
+from ..._holds.mutex import Mutex
+from ..._options import lock_options
+from ..._session.session import Session
+from ..._session.silence import wait_for_reply
+from ..._transport.detect import effective_client
+from ..._transport.errors import cause_of, is_transient
+from ..._transport.redis_py import closed_error, pool_or_client
 from .board import MAX_CLAIM, Board, Demand
-from .hold import KeyHold
-from .inner_hold import CLEANUP_TIMEOUT, InnerHold
-from .mutex import Mutex
-from .permit_claims import Claims
-from .permit_hold import PermitHold
-from .permit_requests import Refusal, Request, Requests
-from .permit_search import MAX_GUESSES, Search
-from .permit_sweep import Sweep
+from .claims import Claims
+from .hold import PermitHold
 from .permits import Permits
+from .requests import Refusal, Request, Requests
+from .search import MAX_GUESSES, Search
+from .sweep import Sweep
 
 BOARD_TICK = 0.1  # seconds between checks of what is due; also the polling interval without a channel
 MIN_BOARD_POLL = 0.6  # seconds that a waiting process lets pass even if a claim ends sooner

@@ -6,16 +6,16 @@ import math
 import weakref
 from typing import NamedTuple, Protocol
 
-from .._compat import clock
-from .._compat.event_loop import jitter
-from .._core import Operation
-from .._options import ONE_ATTEMPT, WAIT_FOREVER, WaitPolicy
-from .._session.session import Session
-from .._transport.errors import SERVER_FAILURES
+from ..._compat import clock
+from ..._compat.event_loop import jitter
+from ..._core import Operation
+from ..._options import ONE_ATTEMPT, WAIT_FOREVER, WaitPolicy
+from ..._session.session import Session
+from ..._transport.errors import SERVER_FAILURES
 from .board import FREE, UNKNOWN
-from .permit_claims import Claims
-from .permit_hold import PermitHold, Reporter
-from .permit_requests import Lease, Request, Requests, lease_of
+from .claims import Claims
+from .hold import PermitHold, Reporter
+from .requests import Lease, Request, Requests, lease_of
 
 GUESS_RANGE = 1024  # permits; each one that is ever used may leave a key of fence()
 MAX_GUESSES = 16  # permits that are tried or held without the board's knowledge

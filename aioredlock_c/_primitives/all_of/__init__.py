@@ -1,0 +1,1 @@
+"""RLock and MultiLock: one key, or all of several."""

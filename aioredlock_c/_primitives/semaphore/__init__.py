@@ -1,0 +1,1 @@
+"""The semaphore: one lock for each permit. Start reading at `primitive`."""
