@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Literal, ParamSpec, Protocol, TypeVar, overloa
 from ._api.aio_base import TASK_RUNNER, OnLost
 from ._api.decorator_base import CommonOptions, Key, LockFactory
 from ._arguments import Seconds
+from ._clients.types import AsyncClient
 from ._compat.introspection import wraps_with_signature
-from ._transport.clients import AsyncClient
 from .exceptions import LockNotAcquiredError
 from .lock import Lock
 

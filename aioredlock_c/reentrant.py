@@ -10,11 +10,11 @@ from ._api.aio_base import TASK_RUNNER, OnLost, release_hold, watch_for_loss
 from ._api.aio_shared import SharedByTasks
 from ._api.reentrant_base import MultiLockKind, ReadWriteKind, ReentrantBase, RLockKind, reentrant_options
 from ._arguments import LockName, Seconds
+from ._clients.types import AsyncClient
 from ._compat.introspection import hide_var_keywords
 from ._holds.group import HoldGroup
 from ._holds.owners import Mode
 from ._options import DEFAULT_STALL_LIMIT, DEFAULT_TTL, LockOptions
-from ._transport.clients import AsyncClient
 from .hold import Hold
 
 if TYPE_CHECKING:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Literal, NoReturn, SupportsIndex, TypeAlias, T
 
 from .. import _arguments, _core
 from .._arguments import Seconds
+from .._clients.types import Client
 from .._compat.event_loop import require_loop
 from .._compat.frames import Carrier, Scope, scope_of
 from .._compat.introspection import CoroutineMethod
@@ -23,9 +24,8 @@ from .._holds.key import KeyHold
 from .._holds.on_lost import BlockCanceller, LoopCallback
 from .._holds.owners import task_lineage
 from .._options import LockOptions, RedissonOptions, WaitPolicy
-from .._transport.clients import Client
-from .._transport.prefixes import may_rewrite_keys, resolve_key
-from .._transport.queries import Query, key_exists, key_value, send
+from .._queries.prefixes import may_rewrite_keys, resolve_key
+from .._queries.queries import Query, key_exists, key_value, send
 from ..exceptions import LockLostError
 from ..owner import owner_in
 from . import holding, ownership

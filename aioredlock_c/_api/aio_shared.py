@@ -15,7 +15,7 @@ from .._events import observe
 from .._holds.owners import Caller, calling_task
 from .._options import WaitPolicy
 from .._primitives.deadline import MIN_WAIT
-from .._transport.prefixes import may_rewrite_keys
+from .._queries.prefixes import may_rewrite_keys
 from . import holding
 from .aio_base import OnLost, check_cancellable, resolve
 from .hold_table import HoldT

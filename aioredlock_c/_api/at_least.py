@@ -10,13 +10,13 @@ import functools
 from collections.abc import Callable, Coroutine
 
 from .. import _arguments
+from .._clients.errors import SERVER_FAILURES, cause_of
 from .._keys import AT_LEAST_SUFFIX
 from .._options import LockOptions
 from .._primitives.deadline import Deadline
-from .._transport.errors import SERVER_FAILURES, cause_of
+from .._queries.runner import Runner
 from . import holding, redis_py_lock
 from .redis_py_lock import RedisPyInterface
-from .runner import Runner
 
 
 class AtLeast:

@@ -6,6 +6,7 @@ from typing import TypeAlias
 
 from .. import _arguments
 from .._arguments import Seconds
+from .._clients.errors import cause_of
 from .._events import Observation
 from .._holds.base import LossCallback
 from .._holds.group import HoldGroup
@@ -13,10 +14,9 @@ from .._holds.key import KeyHold, ReleaseOutcome
 from .._holds.on_lost import BlockCanceller
 from .._log import log, printable
 from .._options import LockOptions, RedissonOptions, WaitLimit
-from .._transport.errors import cause_of
-from .._transport.queries import fencing_token
+from .._queries.queries import fencing_token
+from .._queries.runner import Runner
 from ..exceptions import LockError, LockLostError, LockNotAcquiredError, lock_error
-from .runner import Runner
 
 AnyHold: TypeAlias = KeyHold | HoldGroup
 

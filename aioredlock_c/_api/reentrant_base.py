@@ -8,6 +8,7 @@ from typing import NoReturn, SupportsIndex
 
 from .. import _arguments
 from .._arguments import LockName, Seconds
+from .._clients.types import Client
 from .._compat.frames import Scope
 from .._holds.group import Algorithm, HoldGroup
 from .._holds.key import KeyHold
@@ -17,14 +18,13 @@ from .._options import DEFAULT_STALL_LIMIT, DEFAULT_TTL, LockOptions, WaitPolicy
 from .._primitives.all_of.primitive import acquire_all, acquire_one
 from .._primitives.read_write.holds import ReaderHold
 from .._primitives.read_write.primitive import ReadWrite, check_supported, has_readers
-from .._transport.clients import Client
+from .._queries.prefixes import decoded
+from .._queries.queries import key_exists
+from .._queries.runner import Runner
 from .._transport.detect import pools_of
-from .._transport.prefixes import decoded
-from .._transport.queries import key_exists
 from ..exceptions import LockError, LockNotAcquiredError, lock_error
 from . import holding
 from .hold_table import Entry, HandleT, HoldTable
-from .runner import Runner
 from .shared_base import SharedBase
 
 NAMES_SHOWN = 3  # of a MultiLock, in messages and events

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Sequence
 from typing import SupportsIndex
 
 from .. import _arguments
+from .._clients.types import Client
 from .._compat.frames import Scope
 from .._holds.key import KeyHold
 from .._holds.owners import Caller
@@ -15,13 +16,12 @@ from .._primitives.semaphore.any_of import AnyOf
 from .._primitives.semaphore.board import Board
 from .._primitives.semaphore.permits import MAX_WITHOUT_BOARD, Cursor, Permits
 from .._primitives.semaphore.primitive import acquire_through_broker
-from .._transport.clients import Client
+from .._queries.queries import key_exists
+from .._queries.runner import Runner
 from .._transport.detect import pools_of
-from .._transport.queries import key_exists
 from ..exceptions import LockError, LockNotAcquiredError, lock_error
 from .hold_table import Entry, HandleT, PermitTable
 from .holding import not_acquired_error
-from .runner import Runner
 from .shared_base import SharedBase
 
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, ClassVar, Generic
 
+from .._clients.types import Client
 from .._compat.frames import Scope
 from .._holds.owners import Caller
 from .._options import LockOptions, WaitPolicy
-from .._transport.clients import Client
+from .._queries.prefixes import decoded
+from .._queries.queries import written_key
+from .._queries.runner import Runner
 from .._transport.detect import effective_client, may_rewrite_keys
-from .._transport.prefixes import decoded
-from .._transport.queries import written_key
 from ..exceptions import LockError, LockNotAcquiredError
 from .hold_table import Entry, HandleT, HoldT, HoldTable
-from .runner import Runner
 
 
 class SharedBase(Generic[HoldT, HandleT]):

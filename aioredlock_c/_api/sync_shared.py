@@ -16,7 +16,7 @@ from .._options import WaitPolicy
 from .._portal.call import Call
 from .._portal.thread import on_io_thread, submit
 from .._primitives.semaphore.any_of import AnyOf
-from .._transport.prefixes import may_rewrite_keys
+from .._queries.prefixes import may_rewrite_keys
 from . import holding
 from .hold_table import Entry, HoldT
 from .shared_base import SharedBase

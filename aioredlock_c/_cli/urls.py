@@ -13,7 +13,7 @@ from urllib.parse import SplitResult, parse_qsl, urlencode, urlsplit
 
 from redis.asyncio import ConnectionPool, Redis
 
-from .._transport.redact import hide
+from .._clients.redact import hide
 from .output import CommandError
 
 SOCKET_TIMEOUT = 5  # seconds

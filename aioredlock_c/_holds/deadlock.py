@@ -8,10 +8,10 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 from .. import _core
+from .._clients.types import Client
 from .._log import log
+from .._queries.queries import key_value, send
 from .._session.session import Session
-from .._transport.clients import Client
-from .._transport.queries import key_value, send
 from .base import has_ended
 
 CONFIRM_DELAY = 0.02  # seconds until a suspected self-deadlock is confirmed; a faster acquire needs no query

@@ -6,13 +6,13 @@ import weakref
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
+from .._clients.types import Client
 from .._compat.event_loop import running_loop
 from .._compat.frames import Scope
 from .._events import Observation
 from .._log import log
 from .._options import WaitPolicy
 from .._session.stats import Tally
-from .._transport.clients import Client
 from ..exceptions import LockError, LockLostError, Reason, lock_error
 from .base import LossCallback
 from .inner import InnerHold, KeyUser

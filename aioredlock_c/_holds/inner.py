@@ -7,9 +7,9 @@ import weakref
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Protocol
 
+from .._clients.errors import Cause
 from .._compat.frames import Scope, is_suspended
 from .._session.session import Session
-from .._transport.errors import Cause
 from .base import Owner
 from .key import Failure, KeyHold
 from .mutex import Mutex

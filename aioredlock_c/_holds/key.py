@@ -11,12 +11,12 @@ from collections.abc import Callable
 from typing import NoReturn, TypeAlias
 
 from .. import _core
+from .._clients.errors import Cause
+from .._clients.types import Client
 from .._compat.frames import is_suspended, may_outlive_finalizers
 from .._events import Observation
 from .._log import log, printable
 from .._session.session import Session, session_of
-from .._transport.clients import Client
-from .._transport.errors import Cause
 from ..exceptions import LockError, LockLostError, LockNotOwnedError, Reason, lock_error
 from .base import LossCallback
 from .deadlock import check_self_wait

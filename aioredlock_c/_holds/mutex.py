@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from .._clients.types import Client
 from .._core import Options
-from .._transport.clients import Client
 
 
 @dataclass(slots=True)

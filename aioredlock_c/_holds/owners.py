@@ -8,13 +8,13 @@ import weakref
 from types import FrameType
 from typing import Literal, Protocol, TypeAlias
 
+from .._clients.redis_py import pool_or_client
 from .._compat import gevent
 from .._compat.event_loop import require_loop, running_loop
 from .._compat.frames import Carrier, Scope, ThreadStack, current_stack, scope_of
 from .._core import _acquirers, _fork_generation
 from .._log import log
 from .._transport.detect import effective_client
-from .._transport.redis_py import pool_or_client
 from .base import CallerRef, Owner, ThreadId
 from .inner import InnerHold
 from .mutex import Mutex

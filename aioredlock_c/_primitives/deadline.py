@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from .._clients.redis_py import closed_error
+from .._clients.types import Client
 from .._compat.clock import lease_time
 from .._options import WaitLimit, WaitPolicy, wait_policy
 from .._session.session import moments, was_closed_since
-from .._transport.clients import Client
-from .._transport.redis_py import closed_error
 
 MIN_WAIT = 0.001  # seconds; no time at all would mean one attempt, with the client's whole reply timeout
 MIN_REPLY_TIME = 1.0  # seconds that a reply may take even if the timeout ends sooner

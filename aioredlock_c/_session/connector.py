@@ -6,10 +6,10 @@ import asyncio
 import math
 from collections.abc import Callable, Coroutine
 
+from .._clients.errors import names_of
 from .._compat import clock
 from .._compat.event_loop import start_task
 from .._transport.base import Route
-from .._transport.errors import names_of
 from .._transport.resp import Link
 
 MIN_ATTEMPT_INTERVAL = 0.05  # seconds between the starts of two attempts

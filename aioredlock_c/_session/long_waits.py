@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeVar
 
+from .._clients.types import Client
 from .._core import Hold
 from .._log import log, printable
-from .._transport.clients import Client
-from .._transport.queries import PTTL_NO_EXPIRY, server_key_ttl
+from .._queries.queries import PTTL_NO_EXPIRY, server_key_ttl
 
 SessionT = TypeVar("SessionT")
 

@@ -8,12 +8,7 @@ from __future__ import annotations
 
 import weakref
 
-from .._compat import clock
-from .._compat.event_loop import backoff, jitter
-from .._core import Session
-from .._log import log, printable
-from .._transport.base import Route
-from .._transport.errors import (
+from .._clients.errors import (
     CLOSED,
     NO_REPLY,
     Cause,
@@ -23,6 +18,11 @@ from .._transport.errors import (
     with_cause,
     with_message,
 )
+from .._compat import clock
+from .._compat.event_loop import backoff, jitter
+from .._core import Session
+from .._log import log, printable
+from .._transport.base import Route
 
 LOG_THRESHOLD = 1.0  # seconds; a shorter outage is not logged
 BASE_BACKOFF = 0.05  # seconds over which reconnects are spread; doubles with each failure

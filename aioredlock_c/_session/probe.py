@@ -8,10 +8,10 @@ import re
 import secrets
 from collections.abc import Callable
 
+from .._clients.errors import forbids_scripts
 from .._keys import queue_key, scratch_key
 from .._log import log, printable
 from .._transport.base import Route
-from .._transport.errors import forbids_scripts
 from .._transport.resp import CAN_RENEW, ErrorReply, Link, pipeline
 from .misconfiguration import term_keys_of, warn_of_missing_protection
 from .shards import has_unreachable_channels

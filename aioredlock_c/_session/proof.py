@@ -15,12 +15,12 @@ import secrets
 import sys
 import weakref
 
+from .._clients.errors import is_outage, names_of, with_message
+from .._clients.redact import hidden
+from .._clients.redis_py import library_of, settings_of, text_of
 from .._keys import scratch_key
 from .._log import log
 from .._transport.base import Route
-from .._transport.errors import is_outage, names_of, with_message
-from .._transport.redact import hidden
-from .._transport.redis_py import library_of, settings_of, text_of
 from .._transport.resp import ErrorReply, Link, pipeline
 
 PROOF_KEY_TTL = 10.0  # seconds for the key that verifies a customized pool; it is normally deleted at once

@@ -11,12 +11,12 @@ from typing import SupportsIndex
 
 from .. import _arguments
 from .._arguments import Seconds
+from .._clients.redis_py import pool_or_client
+from .._clients.types import Client
 from .._compat import clock
 from .._core import _sessions
 from .._log import log
-from .._transport.clients import Client
 from .._transport.detect import effective_client, has_test_double, is_blocking, pools_of, uses_fakeredis
-from .._transport.redis_py import pool_or_client
 from .._transport.relay import Relay
 
 MAX_REPLICAS = 1000

@@ -10,12 +10,12 @@ import itertools
 from collections.abc import Sequence
 from typing import TypeAlias
 
+from .._clients.errors import Cause, with_message
+from .._clients.types import Client
 from .._core import Session
+from .._queries.queries import Script, run_script
 from .._transport.base import Route
-from .._transport.clients import Client
 from .._transport.detect import encoding_of
-from .._transport.errors import Cause, with_message
-from .._transport.queries import Script, run_script
 from .._transport.resp import packed
 from .outage import Outage
 

@@ -9,10 +9,10 @@ import weakref
 from collections import Counter
 from typing import Literal, TypedDict, cast
 
+from .._clients.redis_py import pool_or_client
 from .._compat.event_loop import running_loop
 from .._core import Session, _fork_generation, _sessions
 from .._transport.detect import effective_client, is_blocking, pools_of
-from .._transport.redis_py import pool_or_client
 from .protection import is_protected
 
 

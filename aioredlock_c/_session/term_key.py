@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
+from .._clients.addresses import Address
 from .._core import _scripts
 from .._keys import LEGACY_TERM_KEY, TERM_KEY, cluster_term_key, tagged_term_key
 from .._log import log
 from .._transport.base import Route
-from .._transport.resp import Address, ErrorReply, Link, pipeline
+from .._transport.resp import ErrorReply, Link, pipeline
 from .shards import require_one_shard
 
 CANDIDATE_BATCHES = (range(16), range(16, 128), range(128, 1024))  # the numbers of a cluster's term keys

@@ -1,1 +1,1 @@
-"""Connections to the server. `base.Route` is the interface, and `detect` selects the route for a client."""
+"""The package's own connections. `base.Route` is the interface, and `detect` selects the route for a client."""

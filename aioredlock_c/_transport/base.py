@@ -7,9 +7,10 @@ from collections.abc import Mapping, Sequence
 
 import redis.exceptions
 
+from .._clients.addresses import Address
+from .._clients.redis_py import Errors
 from .._core import Session
-from .redis_py import Errors
-from .resp import Address, Link
+from .resp import Link
 
 
 class Route:

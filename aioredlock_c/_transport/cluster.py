@@ -11,15 +11,16 @@ import secrets
 import weakref
 from collections.abc import Mapping, Sequence
 
+from .._clients import cluster as cluster_client
+from .._clients.addresses import Address
+from .._clients.blocking import awaited
+from .._clients.cluster import ClusterClient, node_address
+from .._clients.overrides import is_customized, verbatim_executor
+from .._clients.redis_py import Pool, retry_budget, retry_count
 from .._compat.event_loop import timeout
 from .._core import Session
-from . import cluster_client
-from .blocking import awaited
-from .cluster_client import ClusterClient, node_address
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
-from .overrides import is_customized, verbatim_executor
-from .redis_py import Pool, retry_budget, retry_count
-from .resp import Address, Link, pipeline, split
+from .resp import Link, pipeline, split
 
 MAX_CHANNEL_ATTEMPTS = 1000  # random channels to try until one belongs to the node
 _COLLECTED = "The cluster client was garbage-collected: keep a reference to it while its locks are in use"

@@ -9,17 +9,17 @@ import importlib.util
 from collections.abc import Sequence
 from typing import NamedTuple, TypeGuard, TypeVar, cast
 
+from .._clients.blocking import awaited
+from .._clients.cluster import ClusterClient
+from .._clients.errors import CLIENT_CLASSES, unsupported
+from .._clients.overrides import overrides_commands, verbatim_executor
+from .._clients.redis_py import Pool, SentinelPool, library_module, library_of, pool_or_client, settings_of
+from .._clients.types import Client, awaitable_reply
 from .._core import _set_test_double
 from .._log import log
 from .base import Route
-from .blocking import awaited
-from .clients import Client, awaitable_reply
 from .cluster import Node, NodeRoute, known_node, node_of, nodes_of
-from .cluster_client import ClusterClient
 from .direct import DirectRoute
-from .errors import CLIENT_CLASSES, unsupported
-from .overrides import overrides_commands, verbatim_executor
-from .redis_py import Pool, SentinelPool, library_module, library_of, pool_or_client, settings_of
 from .relay import Relay, RelayRoute
 from .sentinel import SentinelRoute
 

@@ -6,16 +6,16 @@ import contextlib
 import weakref
 from collections.abc import Sequence
 
+from .._clients import redis_py
+from .._clients.addresses import AddressChooser
+from .._clients.copies import Copies
+from .._clients.overrides import is_customized
+from .._clients.reauth import forward_tokens
+from .._clients.redact import hide
+from .._clients.redis_py import Connection, Pool
 from .._core import Session
-from . import redis_py
-from .addresses import AddressChooser
 from .base import Route
 from .connect import connect
-from .copies import Copies
-from .overrides import is_customized
-from .reauth import forward_tokens
-from .redact import hide
-from .redis_py import Connection, Pool
 from .resp import ErrorReply, Link, Reply, packed, pipeline
 
 MAX_TIMEOUT = 1e6  # seconds; caps the client's timeouts, including infinity

@@ -6,10 +6,10 @@ import asyncio
 import weakref
 from collections.abc import Awaitable, Callable
 
+from .._clients.errors import forbids_scripts, is_outage
 from .._compat.event_loop import start_task
 from .._core import Session
 from .base import Route
-from .errors import forbids_scripts, is_outage
 from .resp import PROBE, Command, Link, split
 
 

@@ -19,15 +19,24 @@ from asyncio import sleep  # the application's tests may replace asyncio.sleep
 from collections import deque
 from dataclasses import dataclass
 
+from .._clients.addresses import Address
+from .._clients.copies import Copies
+from .._clients.overrides import is_customized, is_library_code
+from .._clients.redact import hide
+from .._clients.redis_py import (
+    Pool,
+    Sentinel,
+    SentinelPool,
+    address_source,
+    forced_primary_host,
+    settings_of,
+    text_of,
+)
 from .._compat.event_loop import jitter
 from .._core import Session, _monotonic
 from .._log import log, printable
-from .copies import Copies
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
-from .overrides import is_customized, is_library_code
-from .redact import hide
-from .redis_py import Pool, Sentinel, SentinelPool, address_source, forced_primary_host, settings_of, text_of
-from .resp import Address, Journal, Link, Reply, packed, pipeline, split
+from .resp import Journal, Link, Reply, packed, pipeline, split
 
 # Right after a promotion, the sentinel that leads the failover publishes on the first channel and the others on the
 # second. The leader uses the second only when all replicas have followed, a second or more later.

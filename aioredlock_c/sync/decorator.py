@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Literal, ParamSpec, Protocol, TypeVar, overloa
 from .._api.decorator_base import CommonOptions, Key, LockFactory, wrong_form_error
 from .._api.sync_base import THREAD_RUNNER, run_inline
 from .._arguments import Seconds
+from .._clients.types import SyncClient
 from .._compat.introspection import wraps_with_signature
-from .._transport.clients import SyncClient
 from ..exceptions import LockLostError, LockNotAcquiredError
 from .lock import Lock
 

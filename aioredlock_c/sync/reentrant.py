@@ -12,6 +12,7 @@ from .._api.reentrant_base import MultiLockKind, ReadWriteKind, ReentrantBase, R
 from .._api.sync_base import THREAD_RUNNER, run_inline
 from .._api.sync_shared import Progress, SharedByThreads
 from .._arguments import LockName, Seconds
+from .._clients.types import SyncClient
 from .._compat.frames import Scope
 from .._compat.introspection import hide_var_keywords
 from .._holds.group import HoldGroup
@@ -22,7 +23,6 @@ from .._holds.owners import Caller, Mode, calling_thread
 from .._options import DEFAULT_TTL, LockOptions
 from .._portal.call import call
 from .._portal.exit import release_at_exit
-from .._transport.clients import SyncClient
 from ..exceptions import LockLostError
 from .hold import Hold
 

@@ -12,6 +12,7 @@ from .._api.semaphore_base import SemaphoreBase
 from .._api.sync_base import THREAD_RUNNER, run_inline
 from .._api.sync_shared import Progress, SharedByThreads
 from .._arguments import Seconds
+from .._clients.types import SyncClient
 from .._compat.frames import Scope
 from .._compat.introspection import hide_var_keywords
 from .._holds.key import KeyHold
@@ -22,7 +23,6 @@ from .._portal.call import Call, call
 from .._portal.thread import io_thread
 from .._primitives.semaphore.any_of import AnyOf
 from .._primitives.semaphore.permits import MAX_WITHOUT_BOARD
-from .._transport.clients import SyncClient
 from ..exceptions import LockLostError
 from .lock import Lock
 

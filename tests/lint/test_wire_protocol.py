@@ -7,7 +7,7 @@ import importlib
 import re
 from pathlib import Path
 
-from aioredlock_c._transport.queries import Script
+from aioredlock_c._queries.queries import Script
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/wire-protocol.rst").read_text()
@@ -15,7 +15,7 @@ WORDS = set(re.findall(r"[\w-]+", PAGE))
 # The folders whose modules talk to a server on behalf of locks.
 MODULES = [
     path
-    for folder in ("_holds", "_primitives", "_session", "_transport")
+    for folder in ("_clients", "_holds", "_primitives", "_queries", "_session", "_transport")
     for path in sorted((ROOT / "aioredlock_c" / folder).rglob("*.py"))
 ]
 LUA_CALL = re.compile(r"redis\.p?call\(")

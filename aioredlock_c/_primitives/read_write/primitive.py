@@ -13,6 +13,8 @@ import weakref
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from ..._clients.redis_py import pool_or_client
+from ..._clients.types import Client
 from ..._core import _fork_generation
 from ..._holds.group import HoldGroup
 from ..._holds.inner import InnerHold
@@ -20,11 +22,9 @@ from ..._holds.mutex import Mutex
 from ..._holds.owners import Caller, Mode
 from ..._keys import READERS, TURN, related_key
 from ..._options import WaitPolicy
+from ..._queries.queries import PTTL_NO_KEY, run_script, server_key_ttl
 from ..._session.protection import is_protected
-from ..._transport.clients import Client
 from ..._transport.detect import effective_client, is_cluster
-from ..._transport.queries import PTTL_NO_KEY, run_script, server_key_ttl
-from ..._transport.redis_py import pool_or_client
 from ..steps import BusyError, RestartError, Steps, run_steps
 from .holds import ReaderHold, RelatedHold, WriterHold
 from .reader_set import ReaderSet

@@ -10,14 +10,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
+from ..._clients.errors import is_transient, with_message
+from ..._clients.redis_py import closed_error
+from ..._clients.types import Client
 from ..._compat import clock
 from ..._compat.event_loop import start_task
 from ..._core import _fork_generation
 from ..._session.session import Session
-from ..._transport.clients import Client
 from ..._transport.detect import encoding_of
-from ..._transport.errors import is_transient, with_message
-from ..._transport.redis_py import closed_error
 from .scripts import UPDATE_READERS
 from .turnstile import Turnstile
 

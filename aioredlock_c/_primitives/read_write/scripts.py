@@ -5,7 +5,7 @@ No script may judge a reader by a key outside KEYS. While a cluster slot migrate
 
 from __future__ import annotations
 
-from ..._transport.queries import Script
+from ..._queries.queries import Script
 
 # ARGV has three elements for each request. The result has 1 for each reader that is then in the set, otherwise 0.
 UPDATE_READERS = Script("""\

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
+from ..._clients.errors import SERVER_FAILURES
 from ..._core import Operation
 from ..._holds.base import Owner
 from ..._holds.key import KeyHold
@@ -12,7 +13,6 @@ from ..._holds.operation import Begun
 from ..._options import ONE_ATTEMPT, WaitLimit, WaitPolicy
 from ..._session.silence import reply_timeout
 from ..._transport.detect import known_pool
-from ..._transport.errors import SERVER_FAILURES
 from ..deadline import Deadline
 from .permits import Cursor, Permits
 

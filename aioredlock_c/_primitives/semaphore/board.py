@@ -10,17 +10,17 @@ import weakref
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from ..._clients.errors import is_outage
+from ..._clients.redis_py import pool_or_client
 from ..._compat import clock
 from ..._core import _session_of
 from ..._keys import BOARD_ROLES, related_key
 from ..._log import log, printable
+from ..._queries.queries import run_script
 from ..._session.protection import protection_of
 from ..._session.scripts import run_on_client
 from ..._session.session import Session, session_of
 from ..._transport.detect import effective_client, is_cluster, pool_for
-from ..._transport.errors import is_outage
-from ..._transport.queries import run_script
-from ..._transport.redis_py import pool_or_client
 from ..._transport.relay import Relay
 from .permits import MAX_WITHOUT_BOARD, Permits
 from .scripts import PEEK_BOARD, UPDATE_BOARD

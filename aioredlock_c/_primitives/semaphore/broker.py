@@ -9,6 +9,8 @@ import os
 import weakref
 from collections.abc import Hashable
 
+from ..._clients.errors import cause_of, is_transient
+from ..._clients.redis_py import closed_error, pool_or_client
 from ..._compat import clock
 from ..._compat.event_loop import running_loop, start_task
 from ..._core import _fork_generation
@@ -19,8 +21,6 @@ from ..._options import lock_options
 from ..._session.session import Session
 from ..._session.silence import wait_for_reply
 from ..._transport.detect import effective_client
-from ..._transport.errors import cause_of, is_transient
-from ..._transport.redis_py import closed_error, pool_or_client
 from .board import MAX_CLAIM, Board, Demand
 from .claims import Claims
 from .hold import PermitHold

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Protocol
 
+from ..._clients.errors import Cause
 from ..._core import Operation
 from ..._holds.key import Failure, KeyHold
 from ..._session.session import Session
-from ..._transport.errors import Cause
 
 
 class Reporter(Protocol):

@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
+from ..._clients.types import Client
 from ..._compat.event_loop import jitter
 from ..._holds.mutex import Mutex
 from ..._keys import permit_key
 from ..._options import LockOptions
-from ..._transport.clients import Client
 from ..._transport.detect import effective_client
 from ..._transport.relay import Relay
 

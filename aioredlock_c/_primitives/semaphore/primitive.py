@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from ..._clients.errors import cause_of, reword, with_message
 from ..._compat import clock
 from ..._holds.key import KeyHold
 from ..._options import ONE_ATTEMPT, WaitLimit, WaitPolicy
 from ..._session.protection import is_protected
 from ..._session.silence import wait_for_reply
 from ..._session.stats import Tally
-from ..._transport.errors import cause_of, reword, with_message
 from ..deadline import Deadline
 from .broker import BOARD_TICK, Broker, broker_of
 from .hold import PermitHold

@@ -5,7 +5,7 @@ No script touches a permit, so permits may be on any node, and a wrong board can
 
 from __future__ import annotations
 
-from ..._transport.queries import Script
+from ..._queries.queries import Script
 
 _COMMON = """\
 local bell, board, line, waiters = KEYS[1], KEYS[2], KEYS[3], KEYS[4]

@@ -6,12 +6,12 @@ import math
 import weakref
 from typing import NamedTuple, Protocol
 
+from ..._clients.errors import SERVER_FAILURES
 from ..._compat import clock
 from ..._compat.event_loop import jitter
 from ..._core import Operation
 from ..._options import ONE_ATTEMPT, WAIT_FOREVER, WaitPolicy
 from ..._session.session import Session
-from ..._transport.errors import SERVER_FAILURES
 from .board import FREE, UNKNOWN
 from .claims import Claims
 from .hold import PermitHold, Reporter

@@ -17,7 +17,7 @@ from support.servers import Server, free_port
 
 from aioredlock_c import Lock, Redisson, Relay, label_locks, owner
 from aioredlock_c.__main__ import main as command
-from aioredlock_c._transport import queries
+from aioredlock_c._queries import queries
 
 
 @pytest.mark.parametrize("kind", [Lock, Redisson])

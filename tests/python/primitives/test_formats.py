@@ -7,8 +7,8 @@ import pytest
 from aioredlock_c import _core, _keys
 from aioredlock_c._primitives.read_write.scripts import DRAIN_READERS, LIST_READERS, UPDATE_READERS
 from aioredlock_c._primitives.semaphore.scripts import PEEK_BOARD, UPDATE_BOARD
+from aioredlock_c._queries.queries import FENCE_SCRIPT
 from aioredlock_c._session.misconfiguration import EXCHANGE_SETTINGS
-from aioredlock_c._transport.queries import FENCE_SCRIPT
 
 
 @pytest.mark.parametrize(

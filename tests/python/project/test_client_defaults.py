@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from aioredlock_c._transport import queries
+from aioredlock_c._queries import queries
 from aioredlock_c._transport.detect import pool_for, route_of
 
 PAGE = " ".join((Path(__file__).parents[3] / "docs/outages.rst").read_text(encoding="utf-8").split())

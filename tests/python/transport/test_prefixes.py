@@ -22,9 +22,10 @@ from support.waiting import aeventually
 
 import aioredlock_c
 from aioredlock_c import Lock, Redisson, Relay, Semaphore, sync, testing
-from aioredlock_c._transport import detect, dry_run, prefixes
-from aioredlock_c._transport.prefixes import may_rewrite_keys, resolve_key, resolve_key_sync
-from aioredlock_c._transport.queries import fencing_token, key_exists, key_value, send
+from aioredlock_c._queries import dry_run, prefixes
+from aioredlock_c._queries.prefixes import may_rewrite_keys, resolve_key, resolve_key_sync
+from aioredlock_c._queries.queries import fencing_token, key_exists, key_value, send
+from aioredlock_c._transport import detect
 from aioredlock_c._transport.resp import packed
 
 UUID = "01234567-89ab-cdef-0123-456789abcdef"

@@ -14,8 +14,8 @@ from support.programs import run_clean, start
 from support.waiting import eventually
 
 from aioredlock_c import Lock, Relay, testing
-from aioredlock_c._transport.limiter import thread_limiter
-from aioredlock_c._transport.queries import (
+from aioredlock_c._queries.limiter import thread_limiter
+from aioredlock_c._queries.queries import (
     _request_for,
     can_send_sync,
     fencing_token,
@@ -172,8 +172,8 @@ def test_a_sync_query_redacts_the_password(password):
 
 SETUP = """
 import os, signal, sys, threading, warnings, redis
-from aioredlock_c._transport.limiter import thread_limiter
-from aioredlock_c._transport.queries import key_exists, send_sync
+from aioredlock_c._queries.limiter import thread_limiter
+from aioredlock_c._queries.queries import key_exists, send_sync
 client = redis.Redis("127.0.0.1", int(sys.argv[1]), max_connections=1)
 limiter = thread_limiter(client, None)
 """

@@ -26,7 +26,7 @@ from support.waiting import aeventually, eventually
 import aioredlock_c
 from aioredlock_c import Lock, sync
 from aioredlock_c.__main__ import main as command
-from aioredlock_c._transport.redact import _ORDINARY, hide
+from aioredlock_c._clients.redact import _ORDINARY, hide
 
 USER, PASSWORD = "joe-of-sales", "s3cret-word\\'\""
 

@@ -37,9 +37,8 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 import redis
 
-from .addresses import AddressChooser, is_host_name
+from .addresses import Address, AddressChooser, is_host_name
 from .errors import CLOSED
-from .resp import Address
 
 T = TypeVar("T")
 

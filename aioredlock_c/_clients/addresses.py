@@ -19,6 +19,7 @@ from .._compat.gevent import getaddrinfo
 
 MAX_REMEMBERED_HOSTS = 1024
 
+Address = tuple[str, int]  # a host and a port
 _SocketAddress = tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes]
 _AddressInfo = tuple[int, int, int, str, _SocketAddress]
 

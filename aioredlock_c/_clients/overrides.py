@@ -10,8 +10,8 @@ from collections.abc import Callable
 from types import FunctionType, MethodType
 
 from .._compat.tracing import package_of, without_tracing
-from .clients import Client
 from .redis_py import COMMAND_METHODS, LIBRARIES, execute_methods, pool_or_client
+from .types import Client
 
 _PASS_KEYS_UNCHANGED = frozenset({*LIBRARIES, "fakeredis"})
 

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol, cast
 
 from .._compat.event_loop import jitter
+from .addresses import Address
 from .blocking import awaited
-from .clients import awaitable_reply
 from .redis_py import Pool, pool_or_client, text_of
-from .resp import Address
+from .types import awaitable_reply
 
 CONNECT_HOOKS = ("redis_connect_func", "valkey_connect_func")  # arguments of connections
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeVar
 
-from .._transport.clients import Client
-from .._transport.queries import Query
+from .._clients.types import Client
+from .queries import Query
 
 T = TypeVar("T")
 

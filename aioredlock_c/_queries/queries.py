@@ -12,21 +12,21 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 from urllib.parse import unquote_to_bytes
 
+from .._clients import redis_py
+from .._clients.addresses import Address
+from .._clients.blocking import awaited
+from .._clients.cluster import routable
+from .._clients.errors import NO_REPLY, failed_to_connect, is_outage, names_of
+from .._clients.overrides import verbatim_executor
+from .._clients.redact import hidden
+from .._clients.types import Client, awaitable_reply
 from .._compat.event_loop import timeout
 from .._compat.gevent import in_thread
 from .._keys import fence_key
-from . import redis_py
-from .blocking import awaited
-from .clients import Client, awaitable_reply
-from .cluster import address_of
-from .cluster_client import routable
-from .detect import effective_client, encoding_of, is_blocking, is_cluster, may_rewrite_keys
-from .errors import NO_REPLY, failed_to_connect, is_outage, names_of
+from .._transport.cluster import address_of
+from .._transport.detect import effective_client, encoding_of, is_blocking, is_cluster, may_rewrite_keys
+from .._transport.relay import Relay
 from .limiter import task_limiter, thread_limiter
-from .overrides import verbatim_executor
-from .redact import hidden
-from .relay import Relay
-from .resp import Address
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)

@@ -13,11 +13,11 @@ import types
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .clients import Client
-from .detect import is_blocking
-from .overrides import is_library_code
+from .._clients.overrides import is_library_code
+from .._clients.redis_py import COMMAND_METHODS, LIBRARIES, LOW_LEVEL_EXECUTE
+from .._clients.types import Client
+from .._transport.detect import is_blocking
 from .queries import key_request
-from .redis_py import COMMAND_METHODS, LIBRARIES, LOW_LEVEL_EXECUTE
 
 _KEY_POSITION = 3  # EVALSHA, digest, number of keys, key
 _run_numbers = itertools.count()

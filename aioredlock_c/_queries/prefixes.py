@@ -13,18 +13,18 @@ import time
 import weakref
 from asyncio import sleep  # the application's tests may replace asyncio.sleep
 
+from .._clients.errors import is_query_transient
+from .._clients.overrides import record_rewrite
+from .._clients.redis_py import pool_or_client
+from .._clients.types import Client
 from .._compat import event_loop as compat
 from .._compat.cpython import raised_by_signal_handler
 from .._core import _monotonic
 from .._log import log
-from .clients import Client
-from .detect import effective_client, encoding_of
-from .detect import may_rewrite_keys as may_rewrite_keys
+from .._transport.detect import effective_client, encoding_of
+from .._transport.detect import may_rewrite_keys as may_rewrite_keys
 from .dry_run import DryRun
-from .errors import is_query_transient
-from .overrides import record_rewrite
 from .queries import QUERY_TIMEOUT, send, send_sync, written_key
-from .redis_py import pool_or_client
 
 FIRST_RETRY_DELAY = 0.05  # seconds after a failure to resolve a key; it doubles with each failure
 MAX_RETRY_DELAY = 0.4  # seconds; the limit of that backoff

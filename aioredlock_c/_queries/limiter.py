@@ -11,9 +11,9 @@ import weakref
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from .._clients.errors import is_outage, with_message
+from .._clients.redis_py import max_connections, pool_or_client
 from .._core import _fork_generation
-from .errors import is_outage, with_message
-from .redis_py import max_connections, pool_or_client
 
 T = TypeVar("T")
 

@@ -15,10 +15,10 @@ from typing import Protocol, cast
 
 from .._compat.gevent import in_thread
 from . import redis_py
-from .clients import awaitable_reply
+from .addresses import Address
 from .overrides import patched_methods
 from .redis_py import LIBRARIES, Pool, Sentinel
-from .resp import Address
+from .types import awaitable_reply
 
 
 class _Connection(Protocol):

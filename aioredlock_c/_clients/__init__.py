@@ -1,0 +1,1 @@
+"""Adapters for the client libraries: their types, errors and private names, and the application's overrides."""
