@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from .. import _process
-from .._compat import clock, gevent
+from .._compat import clock, greenlets, threads
 from .._compat.cpython import call_before_joining_threads
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ class _CallbackService:
     def __init__(self) -> None:
         self._pending: deque[Callable[[], object]] = deque()
         self._dropped = 0
-        self._working = gevent.native_lock()  # held by the thread that empties the queue
+        self._working = greenlets.native_lock()  # held by the thread that empties the queue
         self._thread: threading.Thread | None = None
 
     def add(self, callback: Callable[[], object]) -> None:
@@ -60,7 +60,7 @@ class _CallbackService:
     def abandon(self) -> None:
         self._pending.clear()  # the parent runs them
         self._dropped = 0
-        self._working = gevent.native_lock()
+        self._working = greenlets.native_lock()
         self._thread = None
 
     def stop(self) -> None:
@@ -80,14 +80,14 @@ class _CallbackService:
 
     def _start(self) -> None:
         if self._has_work() and not self._working.locked():
-            gevent.spawn(self._work, "aioredlock_c callbacks")
+            threads.spawn(self._work, "aioredlock_c callbacks")
 
     def _work(self) -> None:
         working = self._working
         # Check again after the release: a callback added just before it has started no thread.
         while self._has_work() and working.acquire(blocking=False):
             try:
-                if not gevent.are_greenlets():
+                if not greenlets.are_greenlets():
                     self._thread = threading.current_thread()
                 while self._has_work():
                     self._run_next()

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Protocol
 
-from .._compat.gevent import getaddrinfo
+from .._compat.threads import getaddrinfo
 
 MAX_REMEMBERED_HOSTS = 1024
 

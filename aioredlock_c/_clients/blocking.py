@@ -10,7 +10,7 @@ import ssl
 from collections.abc import Callable, Iterable
 from typing import TypeVar, cast
 
-from .._compat.gevent import in_thread
+from .._compat.threads import in_thread
 from .errors import UNEXPECTED_DATA, failed_to_connect, is_outage, unsupported
 from .redis_py import Streams, SyncConnection, detach_socket, read_rejection
 

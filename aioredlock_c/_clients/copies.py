@@ -13,7 +13,7 @@ import inspect
 from collections.abc import Callable, Sequence
 from typing import Protocol, cast
 
-from .._compat.gevent import in_thread
+from .._compat.threads import in_thread
 from . import redis_py
 from .addresses import Address
 from .overrides import patched_methods

@@ -11,7 +11,7 @@ import types
 from collections.abc import Callable
 
 from .._core import _monotonic, _skip
-from . import gevent
+from . import threads
 
 
 def monotonic() -> float:
@@ -46,7 +46,7 @@ class Timer:
         if (was_faked or _is_faked()) and not isinstance(loop, RealTimeLoop):
             self._cancelled = threading.Event()
             with contextlib.suppress(RuntimeError):  # no thread is available
-                gevent.spawn(
+                threads.spawn(
                     functools.partial(self._back_up, loop, delay, self._cancelled), "aioredlock_c timer"
                 )
 

@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from .._compat import gevent
+from .._compat import threads
 from .._compat.event_loop import report
 from .._log import log
 from ..exceptions import LockLostError
@@ -62,7 +62,7 @@ class ThreadCallback(Generic[LockT]):
 
     def __call__(self, error: LockLostError) -> None:
         if (lock := self._lock()) is not None:
-            gevent.spawn(functools.partial(self._context.run, self._on_lost, lock, error), "on_lost")
+            threads.spawn(functools.partial(self._context.run, self._on_lost, lock, error), "on_lost")
 
 
 class BlockCanceller:

@@ -9,7 +9,7 @@ from types import FrameType
 from typing import Literal, Protocol, TypeAlias
 
 from .._clients.redis_py import pool_or_client
-from .._compat import gevent
+from .._compat import greenlets
 from .._compat.event_loop import require_loop, running_loop
 from .._compat.frames import Carrier, Scope, ThreadStack, current_stack, scope_of
 from .._core import _acquirers, _fork_generation
@@ -44,7 +44,7 @@ class Holdings:
     # Weak, so that a forgotten lock is still released when it is collected.
     _holds: weakref.WeakValueDictionary[_KeyId, InnerHold] | None = None
 
-    def __init__(self, owner: asyncio.Task[object] | gevent.Greenlet | None = None) -> None:
+    def __init__(self, owner: asyncio.Task[object] | greenlets.Greenlet | None = None) -> None:
         self.ref: CallerRef = weakref.ref(self if owner is None else owner)
         hash(self.ref)  # a weak reference has a hash only if that was computed while its target lived
 
@@ -99,8 +99,8 @@ class Caller:
 
 
 _of_tasks: weakref.WeakKeyDictionary[asyncio.Task[object], Holdings] = weakref.WeakKeyDictionary()
-_of_greenlets: weakref.WeakKeyDictionary[gevent.Greenlet, Holdings] = weakref.WeakKeyDictionary()
-_of_threads = gevent.native_local()
+_of_greenlets: weakref.WeakKeyDictionary[greenlets.Greenlet, Holdings] = weakref.WeakKeyDictionary()
+_of_threads = greenlets.native_local()
 
 
 def calling_task() -> Caller:
@@ -113,7 +113,7 @@ def calling_task() -> Caller:
 
 def calling_thread() -> Caller:
     """Return the running thread, or the greenlet under gevent and eventlet."""
-    if (greenlet := gevent.calling_greenlet()) is not None:
+    if (greenlet := greenlets.calling_greenlet()) is not None:
         holdings = _of_greenlets.get(greenlet) or _of_greenlets.setdefault(greenlet, Holdings(greenlet))
         return Caller(ThreadId(id(greenlet)), holdings)
     holdings = vars(_of_threads).get("holdings") or vars(_of_threads).setdefault("holdings", Holdings())

@@ -6,7 +6,7 @@ import threading
 import weakref
 from asyncio import sleep  # applications' tests replace asyncio.sleep
 
-from .._compat import gevent
+from .._compat import threads
 from .._holds.key import KeyHold
 from .._log import log
 from .call import cancel_pending
@@ -26,7 +26,7 @@ def release_at_exit(hold: KeyHold) -> None:
 
 async def _release_unused() -> None:
     """A daemon thread works until the process ends, so whatever it may be using is left to expire."""
-    main = gevent.main_idents()
+    main = threads.main_idents()
     others = [
         each
         for each in threading.enumerate()

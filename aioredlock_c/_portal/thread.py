@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from .. import _process
 from .._background.loop import BackgroundLoop
-from .._compat import gevent
+from .._compat import greenlets, threads
 from .._compat.cpython import leak, start_thread
 from .._compat.event_loop import SelectorWrapper, report, start_task
 from .._core import Session, _answer_knocks, _fork_generation, _open_gate, _read_shared, _sessions
@@ -34,7 +34,7 @@ DRAIN_POLL_INTERVAL = 0.002  # seconds between checks for pending releases at ex
 SELECT_RETRY_DELAY = 0.05  # seconds before the I/O thread retries a select() that has failed
 
 _NAME = "aioredlock_c sync"
-_Thread: TypeAlias = gevent.NativeThread | threading.Thread
+_Thread: TypeAlias = threads.NativeThread | threading.Thread
 
 
 class _State(enum.Enum):
@@ -43,7 +43,7 @@ class _State(enum.Enum):
     ABANDONED = enum.auto()  # the loop belongs to the parent process
 
 
-class _NativeLoop(gevent.NativeThreadLoop, BackgroundLoop):
+class _NativeLoop(threads.NativeThreadLoop, BackgroundLoop):
     pass
 
 
@@ -61,7 +61,7 @@ class _TolerantSelector(SelectorWrapper):
             self._on_error(error)
         if timeout != 0:
             # Applications' tests replace time.sleep.
-            gevent.caller_latch().acquire(timeout=SELECT_RETRY_DELAY)
+            greenlets.caller_latch().acquire(timeout=SELECT_RETRY_DELAY)
         return []
 
 
@@ -69,24 +69,24 @@ class IOThread:
     """The event loop and the thread that currently runs it: a greenlet if `greenlet_selector` allows that."""
 
     def __init__(self) -> None:
-        cooperative = gevent.greenlet_selector()
+        cooperative = threads.greenlet_selector()
         # The system thread on which this one is a greenlet.
-        self._host = None if cooperative is None else gevent.native_ident()
+        self._host = None if cooperative is None else greenlets.native_ident()
         self._selector: selectors.BaseSelector = _TolerantSelector(
-            cooperative or gevent.native_selector(), self._on_select_error
+            cooperative or threads.native_selector(), self._on_select_error
         )
         if cooperative is None:
             self.loop: BackgroundLoop = _NativeLoop(self._selector)
             self.loop.call_soon(self._open_gate)
         else:
-            self._selector = gevent.HidingSelector(self._selector)
+            self._selector = threads.HidingSelector(self._selector)
             self.loop = BackgroundLoop(self._selector)
         self.state = _State.SERVING
         self.exiting = False  # the program's exit can stop only the calls that this thread runs
-        self._get_ident = gevent.native_ident if cooperative is None else threading.get_ident
+        self._get_ident = greenlets.native_ident if cooperative is None else threading.get_ident
         self._ident: int | None = None  # of the thread or greenlet, while it runs the loop
         self._thread: _Thread | None = None
-        self._running = gevent.native_lock()
+        self._running = greenlets.native_lock()
 
     def is_current(self) -> bool:
         """Return whether the caller is this thread."""
@@ -94,19 +94,19 @@ class IOThread:
 
     def admits_caller(self) -> bool:
         """Return whether the caller may begin an operation itself, which blocks its system thread for a moment."""
-        return self._host is None and not self.exiting and not self.is_current() and gevent.may_block()
+        return self._host is None and not self.exiting and not self.is_current() and greenlets.may_block()
 
-    def latch(self) -> gevent.Latch:
+    def latch(self) -> greenlets.Latch:
         """Create a latch for the caller to wait on, which this thread releases."""
-        if self._host is None or self._host != gevent.native_ident():
-            return gevent.caller_latch()
+        if self._host is None or self._host != greenlets.native_ident():
+            return greenlets.caller_latch()
         lock = threading.Lock()  # patched, and cheaper between two greenlets of one hub
         lock.acquire()
         return lock
 
-    def exit_latch(self) -> gevent.Latch:
+    def exit_latch(self) -> greenlets.Latch:
         """Like `latch`, but the application's greenlets stay suspended if this thread can work without them."""
-        return gevent.native_latch() if self._host is None else self.latch()
+        return greenlets.native_latch() if self._host is None else self.latch()
 
     def start(self) -> None:
         """Make sure that a thread runs the loop. If several start at once, all but one end."""
@@ -115,9 +115,9 @@ class IOThread:
             return
         thread: _Thread
         if self._host is None:
-            thread = gevent.NativeThread(lambda: self._run(thread), _NAME)
+            thread = threads.NativeThread(lambda: self._run(thread), _NAME)
             thread.start()
-        elif self._host == gevent.native_ident():  # else the host starts it, or is about to
+        elif self._host == greenlets.native_ident():  # else the host starts it, or is about to
             thread = threading.Thread(target=lambda: self._run(thread), name=_NAME, daemon=True)
             start_thread(thread)
 
@@ -131,7 +131,7 @@ class IOThread:
     def _open_gate(self) -> None:
         """Let calling threads wake this one without Python code: see src/python/caller.h."""
         with contextlib.suppress(OSError):  # without descriptors, every operation runs on this thread
-            knocker, door = self._knocker_and_door = gevent.native_socket_pair()
+            knocker, door = self._knocker_and_door = greenlets.native_socket_pair()
             self.loop.add_reader(door, _answer_knocks)
             if (shared := _open_gate(self.loop, knocker.fileno(), door.fileno())) >= 0:
                 self.loop.add_reader(shared, _read_shared)
@@ -151,7 +151,7 @@ class IOThread:
             self._thread, self._ident = thread, self._get_ident()
             while self.state is _State.SERVING:  # a stop may have been meant for the previous thread
                 with contextlib.suppress(BaseException):  # held locks depend on this thread
-                    gevent.run_forever(self.loop, self._selector)
+                    threads.run_forever(self.loop, self._selector)
             self._ident = None
             self._running.release()
 
@@ -213,7 +213,7 @@ def _create_thread() -> IOThread:
     return thread
 
 
-async def _drain(done: gevent.Latch) -> None:
+async def _drain(done: greenlets.Latch) -> None:
     """Run the exit callbacks and wait until the server has confirmed pending releases."""
     loop = asyncio.get_running_loop()
     for callback in _exit_callbacks:

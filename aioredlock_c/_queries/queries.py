@@ -21,7 +21,7 @@ from .._clients.overrides import verbatim_executor
 from .._clients.redact import hidden
 from .._clients.types import Client, awaitable_reply
 from .._compat.event_loop import timeout
-from .._compat.gevent import in_thread
+from .._compat.threads import in_thread
 from .._keys import fence_key
 from .._transport.cluster import address_of
 from .._transport.detect import effective_client, encoding_of, is_blocking, is_cluster, may_rewrite_keys

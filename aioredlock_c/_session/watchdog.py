@@ -19,7 +19,7 @@ from collections.abc import Callable, Coroutine
 from .. import _process
 from .._background.callbacks import run_later
 from .._background.loop import BackgroundLoop
-from .._compat import clock, gevent
+from .._compat import clock, greenlets, threads
 from .._compat.cpython import leak
 from .._core import Session, _sessions
 from .._log import log
@@ -27,9 +27,9 @@ from .._transport.base import Route
 from .renewal import renew_while_blocked
 
 
-class _WatchdogLoop(gevent.NativeThreadLoop, BackgroundLoop):
+class _WatchdogLoop(threads.NativeThreadLoop, BackgroundLoop):
     def offload(self, callback: Callable[[], object]) -> None:
-        if not gevent.are_greenlets():
+        if not greenlets.are_greenlets():
             return run_later(callback)
         # The callback greenlet must be started on the application's thread, where the sessions' loops run.
         for session in _sessions():
@@ -43,13 +43,13 @@ class _Watchdog:
     """One run of the thread, until a fork or exit."""
 
     def __init__(self) -> None:
-        self._loop = _WatchdogLoop(gevent.native_selector())
+        self._loop = _WatchdogLoop(threads.native_selector())
         self._wakeup = asyncio.Event()
         self._tasks: dict[Session | Route, asyncio.Task[None]] = {}
-        self._thread: gevent.NativeThread | None = None
+        self._thread: threads.NativeThread | None = None
         self._started = False
         self._stopping = False
-        self._claimed = gevent.native_lock()  # by the thread that runs the loop
+        self._claimed = greenlets.native_lock()  # by the thread that runs the loop
 
     def wake(self) -> None:
         """Make the thread check all sessions now. If a signal interrupts its start, the next call completes it.
@@ -58,7 +58,7 @@ class _Watchdog:
             RuntimeError: The thread cannot be started.
         """
         if not self._started and not self._claimed.locked():
-            self._thread = gevent.NativeThread(self._run, "aioredlock_c standby")
+            self._thread = threads.NativeThread(self._run, "aioredlock_c standby")
             try:
                 self._thread.start()
             except RuntimeError:

@@ -16,7 +16,7 @@ from support.servers import Server
 from support.waiting import aeventually, iterations
 
 from aioredlock_c import Redisson
-from aioredlock_c._compat.gevent import in_thread
+from aioredlock_c._compat.threads import in_thread
 
 pytestmark = pytest.mark.portable
 TURNS = range(50)

@@ -135,7 +135,7 @@ with Lock(client, key, timeout=1.5, renew=True, thread_local=False) as lock:
     assert lock.owned(), messages
 print(messages[0])
 """
-    before = "from aioredlock_c._compat.gevent import _unpatched; native_sleep = _unpatched('time').sleep\n"
+    before = "from aioredlock_c._compat.greenlets import unpatched; native_sleep = unpatched('time').sleep\n"
     message = run_fresh(source, any_server, key, before=before, library=library)
     assert message.startswith("synchronous locks were stalled") and "asyncio" not in message
 

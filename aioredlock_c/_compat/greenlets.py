@@ -1,0 +1,333 @@
+"""Callers and their waits under gevent and eventlet, whichever modules those have patched.
+
+A caller is a greenlet if a hub schedules it, and waits in its thread's hub if there is one. No patch is needed.
+
+Both libraries patch modules in place, so a second copy of a built-in module still has the original functions.
+"""
+
+from __future__ import annotations
+
+import _socket
+import _thread
+import abc
+import contextlib
+import functools
+import importlib.util
+import select
+import selectors
+import socket
+import sys
+import threading
+import time
+import types
+from collections import deque
+from collections.abc import Callable
+from importlib import import_module
+from typing import Protocol
+
+from .._core import _fork_generation
+
+
+class Greenlet(Protocol):
+    """The part of `greenlet.greenlet` that is used here."""
+
+    @property
+    def parent(self) -> Greenlet | None: ...
+
+
+class Latch(Protocol):
+    """A lock that starts out locked: one party waits in `acquire` until another calls `release`."""
+
+    def acquire(self, *, timeout: float) -> bool: ...
+    def release(self) -> object: ...
+
+
+# ---- the two libraries ----
+
+
+class Library(abc.ABC):
+    """gevent or eventlet, as the current system thread sees it. Only `hub` may be used if it is not imported."""
+
+    @abc.abstractmethod
+    def hub(self) -> Greenlet | None:
+        """Return the greenlet of the thread's hub, without creating one."""
+
+    @abc.abstractmethod
+    def on_main_thread(self) -> bool:
+        """Return whether this is the system thread that has imported the library."""
+
+    @abc.abstractmethod
+    def spawn(self, target: Callable[[], object]) -> None:
+        """Schedule a new greenlet, without switching."""
+
+    @abc.abstractmethod
+    def sleep(self, seconds: float) -> None:
+        """Let other greenlets run."""
+
+    @abc.abstractmethod
+    def wait_readable(self, descriptor: int, timeout: float) -> None:
+        """Let other greenlets run until a socket is readable, or raise TimeoutError."""
+
+    @abc.abstractmethod
+    def latch(self) -> Latch:
+        """Create a latch for two greenlets of this thread."""
+
+    @abc.abstractmethod
+    def selector(self) -> selectors.BaseSelector:
+        """Create a selector that waits in the hub."""
+
+
+class Gevent(Library):
+    def hub(self) -> Greenlet | None:
+        find = getattr(sys.modules.get("gevent.hub"), "_get_hub", None)
+        return None if find is None else find()
+
+    def on_main_thread(self) -> bool:
+        return bool(import_module("gevent").get_hub().main_hub)
+
+    def spawn(self, target: Callable[[], object]) -> None:
+        import_module("gevent").spawn_raw(target)
+
+    def sleep(self, seconds: float) -> None:
+        import_module("gevent").sleep(seconds)
+
+    def wait_readable(self, descriptor: int, timeout: float) -> None:
+        import_module("gevent.socket").wait_read(descriptor, timeout)
+
+    def latch(self) -> Latch:
+        latch: Latch = import_module("gevent.lock").Semaphore(0)
+        return latch
+
+    def selector(self) -> selectors.BaseSelector:
+        selector: selectors.BaseSelector = import_module("gevent.selectors").GeventSelector()
+        return selector
+
+
+class _Eventlet(Library):
+    def hub(self) -> Greenlet | None:
+        state = getattr(sys.modules.get("eventlet.hubs"), "_threadlocal", None)
+        return getattr(getattr(state, "hub", None), "greenlet", None)
+
+    def on_main_thread(self) -> bool:
+        original = import_module("eventlet.patcher").original("threading")
+        return bool(original.get_ident() == original.main_thread().ident)
+
+    def spawn(self, target: Callable[[], object]) -> None:
+        import_module("eventlet").spawn_n(target)
+
+    def sleep(self, seconds: float) -> None:
+        import_module("eventlet").sleep(seconds)
+
+    def wait_readable(self, descriptor: int, timeout: float) -> None:
+        hubs = import_module("eventlet.hubs")
+        hubs.trampoline(descriptor, read=True, timeout=timeout, timeout_exc=TimeoutError)
+
+    def latch(self) -> Latch:
+        latch: Latch = import_module("eventlet.semaphore").Semaphore(0)
+        return latch
+
+    def selector(self) -> selectors.BaseSelector:
+        selector: selectors.BaseSelector = import_module("eventlet.green.selectors").DefaultSelector()
+        return selector
+
+
+GREEN_LIBRARIES = {"gevent": Gevent(), "eventlet": _Eventlet()}
+
+
+def patcher_of(member: object) -> Library | None:
+    """Return the library that has put a function or class into the standard library, if any."""
+    return GREEN_LIBRARIES.get(str(getattr(member, "__module__", "")).partition(".")[0])
+
+
+def patcher() -> Library | None:
+    """Return the library that has patched anything that blocks, if any."""
+    members = socket.socket, socket.getaddrinfo, select.select, selectors.DefaultSelector, time.sleep
+    return next(filter(None, map(patcher_of, (_thread.start_new_thread, *members))), None)
+
+
+def are_greenlets() -> bool:
+    """Return whether threads have been replaced with greenlets."""
+    return not isinstance(_thread.start_new_thread, types.BuiltinFunctionType)
+
+
+@functools.cache
+def unpatched(name: str) -> types.ModuleType:
+    """Load a private copy of a module from the standard library."""
+    spec = importlib.util.find_spec(name)
+    assert spec is not None and spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def native_threads() -> types.ModuleType:
+    return unpatched("_thread") if are_greenlets() else _thread
+
+
+# Bound now, so a later patch does not affect them. The mutex works across system threads and never switches greenlets.
+native_lock: Callable[[], _thread.LockType] = native_threads().allocate_lock
+native_ident: Callable[[], int] = native_threads().get_ident
+native_local: type[threading.local] = native_threads()._local
+
+_per_thread = native_local()
+
+
+# ---- callers ----
+
+
+def _scheduler_of(greenlet: Greenlet) -> Library | None:
+    """Return the library whose hub has started a greenlet of this thread, directly or not."""
+    for library in GREEN_LIBRARIES.values():
+        if (hub := library.hub()) is not None:
+            ancestor = greenlet.parent
+            while ancestor is not None and ancestor is not hub:
+                ancestor = ancestor.parent
+            if ancestor is hub:
+                return library
+    return None
+
+
+def _current() -> Greenlet | None:
+    find = getattr(sys.modules.get("greenlet"), "getcurrent", None)
+    return None if find is None else find()
+
+
+def calling_greenlet() -> Greenlet | None:
+    """Return the running greenlet if it is a caller of its own, or None if the caller is the system thread.
+
+    Greenlets without a hub, such as those of SQLAlchemy, act for their thread unless threads are patched.
+    """
+    if "greenlet" not in sys.modules or (current := _current()) is None or current.parent is None:
+        return None
+    return current if are_greenlets() or _scheduler_of(current) else None
+
+
+def _waiting_library() -> Library | None:
+    """Return the library in whose hub the caller must wait, or None if it may block its system thread."""
+    if (current := _current()) is None:
+        return None
+    for library in _scheduler_of(current), patcher(), *GREEN_LIBRARIES.values():
+        if library is not None and (hub := library.hub()) is not None:
+            return None if hub is current else library  # a hub's own callbacks cannot switch
+    return None
+
+
+def may_block() -> bool:
+    """Return whether the caller may block its system thread, because no hub is waiting to run."""
+    return "greenlet" not in sys.modules or _waiting_library() is None
+
+
+def native_socket_pair() -> tuple[_socket.socket, _socket.socket]:
+    """Create two connected, non-blocking sockets that belong to no hub."""
+    first, second = (_socket.socket(fileno=each.detach()) for each in socket.socketpair())
+    first.setblocking(False)
+    second.setblocking(False)
+    return first, second
+
+
+def sleep(seconds: float) -> None:
+    """Like `time.sleep`, but other greenlets run even if that function is not patched."""
+    library = None if patcher_of(time.sleep) else _waiting_library()
+    (time.sleep if library is None else library.sleep)(seconds)
+
+
+def native_latch() -> Latch:
+    """Create a latch that blocks the waiter's system thread."""
+    lock = native_lock()
+    lock.acquire()
+    return lock
+
+
+def caller_latch() -> Latch:
+    """Create a latch for the caller to wait on while other greenlets run. Any system thread may release it."""
+    library = _waiting_library() if "greenlet" in sys.modules else None
+    return native_latch() if library is None else _HubLatch(library)
+
+
+class _HubLatch:
+    """The libraries' own primitives cannot be used for this: those of eventlet work only within one thread."""
+
+    def __init__(self, library: Library) -> None:
+        self._doorbell = _Doorbell.of_this_thread(library)
+        self._latch = library.latch()
+        self._released = False
+
+    def acquire(self, *, timeout: float) -> bool:
+        if not self._released:
+            self._doorbell.wait(self._latch, timeout, lambda: self._released)
+        return self._released
+
+    def release(self) -> None:
+        self._released = True
+        self._doorbell.ring(self._latch)
+
+
+class _Doorbell:
+    """A socket pair through which other threads wake the greenlets of one hub.
+
+    A greenlet listens only while others wait, so that an idle hub can end, and a forked child inherits no listener.
+    """
+
+    def __init__(self, library: Library) -> None:
+        self._reader, self._writer = native_socket_pair()
+        self._library, self._hub, self._generation = library, library.hub(), _fork_generation()
+        self._waiting: set[Latch] = set()
+        self._rung: deque[Latch] = deque()
+        self._listening = False
+
+    def __del__(self) -> None:
+        with contextlib.suppress(AttributeError):  # __init__ has found no free descriptors
+            self._reader.close()
+            self._writer.close()
+
+    @classmethod
+    def of_this_thread(cls, library: Library) -> _Doorbell:
+        doorbells: dict[Library, _Doorbell] = vars(_per_thread).setdefault("doorbells", {})
+        found = doorbells.get(library)
+        if found is None or found._hub is not library.hub() or found._generation != _fork_generation():
+            found = doorbells[library] = cls(library)
+        return found
+
+    def ring(self, latch: Latch) -> None:
+        """Have the listener release a latch, if a greenlet waits on it. Any thread."""
+        if latch in self._waiting:
+            self._rung.append(latch)
+            with contextlib.suppress(OSError):  # the buffer is full, so the listener wakes anyway
+                self._writer.send(b"\0")
+
+    def wait(self, latch: Latch, timeout: float, has_rung: Callable[[], bool]) -> None:
+        """Wait for `ring(latch)`, for at most `timeout` seconds."""
+        if self._generation != _fork_generation():  # the greenlet was waiting when the process forked
+            latch.acquire(timeout=timeout)
+            return
+        try:
+            self._waiting.add(latch)
+            if not has_rung():
+                if not self._listening:
+                    self._library.spawn(functools.partial(self._listen, timeout))
+                latch.acquire(timeout=timeout)
+        finally:
+            self.ring(latch)  # after a timeout or a kill, the listener may have nobody left to wait for
+            self._waiting.discard(latch)
+
+    def _listen(self, timeout: float) -> None:
+        if self._listening:  # several waiters have spawned one
+            return
+        try:
+            self._listening = True
+            while self._waiting and self._generation == _fork_generation():
+                if not self._rung:
+                    with contextlib.suppress(TimeoutError):
+                        self._library.wait_readable(self._reader.fileno(), timeout)
+                if self._generation == _fork_generation():  # a child must not take its parent's bytes
+                    self._answer()
+        finally:
+            self._listening = False
+
+    def _answer(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            self._reader.recv(65536)
+        while self._rung:
+            if (latch := self._rung.popleft()) in self._waiting:
+                self._waiting.remove(latch)
+                latch.release()
