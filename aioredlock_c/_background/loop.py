@@ -6,16 +6,15 @@ import functools
 import selectors
 from collections.abc import Callable
 
-from .._compat.clock import RealTimeLoop
-from .._compat.event_loop import QuietEventLoop
+from .._compat.threads import ThreadLoop
 from .callbacks import run_later
 
 
-class BackgroundLoop(RealTimeLoop, QuietEventLoop):
-    """An event loop that runs no log handlers and ignores fake clocks."""
+class BackgroundLoop(ThreadLoop):
+    """An event loop that runs no log handlers."""
 
-    def __init__(self, selector: selectors.BaseSelector) -> None:
-        super().__init__(selector)
+    def __init__(self, selector: selectors.BaseSelector, *, native: bool) -> None:
+        super().__init__(selector, native=native)
         self.set_debug(False)  # debug mode logs from the loop's thread
 
     def offload(self, callback: Callable[[], object]) -> None:

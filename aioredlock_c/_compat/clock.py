@@ -24,13 +24,6 @@ def lease_time() -> float:
     return _skip(0)
 
 
-class RealTimeLoop(asyncio.AbstractEventLoop):
-    """A mixin for an event loop that ignores fake clocks."""
-
-    def time(self) -> float:
-        return _monotonic()
-
-
 class Timer:
     """Call `callback` on a loop after `delay` seconds, even if the loop's clock is frozen.
 
@@ -43,7 +36,7 @@ class Timer:
         self._cancelled: threading.Event | None = None
         was_faked = _is_faked()  # another thread may start or end a freeze during the next line
         self._handle = loop.call_later(delay, self._fire)
-        if (was_faked or _is_faked()) and not isinstance(loop, RealTimeLoop):
+        if (was_faked or _is_faked()) and not isinstance(loop, threads.ThreadLoop):
             self._cancelled = threading.Event()
             with contextlib.suppress(RuntimeError):  # no thread is available
                 threads.spawn(

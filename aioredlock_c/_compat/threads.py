@@ -19,11 +19,11 @@ import threading
 import types
 import weakref
 from collections.abc import Callable
-from typing import ClassVar, Literal, Protocol, TypeAlias, TypeVar
+from typing import ClassVar, Literal, Protocol, TypeAlias, TypeGuard, TypeVar
 
-from .._core import _fork_generation
+from .._core import _fork_generation, _monotonic
 from .cpython import start_thread
-from .event_loop import SelectorWrapper
+from .event_loop import QuietEventLoop, SelectorWrapper
 from .greenlets import (
     GREEN_LIBRARIES,
     Gevent,
@@ -59,7 +59,7 @@ def spawn(target: Callable[[], object], name: str) -> None:
     """
     if not are_greenlets():
         start_thread(threading.Thread(target=target, name=name, daemon=True))
-    elif isinstance(asyncio._get_running_loop(), NativeThreadLoop):
+    elif _is_native(asyncio._get_running_loop()):
         _Worker.run(target)
     else:
         _thread.start_new_thread(target, ())
@@ -95,19 +95,33 @@ class NativeThread:
             self._alive.release()
 
 
-class NativeThreadLoop(asyncio.AbstractEventLoop):
-    """A mixin for an event loop on a `NativeThread`, where greenlets would never be scheduled.
+class ThreadLoop(QuietEventLoop):
+    """The event loop of one of the package's threads. It ignores fake clocks.
 
     Attributes:
+        is_native: It runs on a `NativeThread`, where greenlets would never be scheduled.
         latest_hub: See `use_hub`.
     """
 
     latest_hub: GeventHub | None = None
 
+    def __init__(self, selector: selectors.BaseSelector, *, native: bool) -> None:
+        self.is_native = native
+        super().__init__(selector)
+
+    def time(self) -> float:
+        return _monotonic()
+
     async def getaddrinfo(
         self, host: bytes | str | None, port: bytes | str | int | None, **hints: int
     ) -> list[AddressInfo]:
-        return await getaddrinfo(host, port, **hints)
+        if self.is_native:
+            return await getaddrinfo(host, port, **hints)
+        return await super().getaddrinfo(host, port, **hints)
+
+
+def _is_native(loop: object) -> TypeGuard[ThreadLoop]:
+    return isinstance(loop, ThreadLoop) and loop.is_native
 
 
 class _Worker:
@@ -168,10 +182,10 @@ def hub_of_sockets() -> GeventHub | None:
 def use_hub(hub: GeventHub) -> None:
     """Record a caller's `hub_of_sockets` for `in_thread`. Call this on the loop, in the caller's context.
 
-    A `NativeThreadLoop` uses the client's pool on that hub. Work outside any caller's context, such as reloading a
+    A native `ThreadLoop` uses the client's pool on that hub. Work outside any caller's context, such as reloading a
     cluster's slots, goes to the latest caller's hub.
     """
-    if isinstance(loop := asyncio.get_running_loop(), NativeThreadLoop):
+    if _is_native(loop := asyncio.get_running_loop()):
         _callers_hub.set(hub)
         loop.latest_hub = hub
     elif hub is not sys.modules["gevent"].get_hub():
@@ -182,7 +196,7 @@ def _start_helper(loop: asyncio.AbstractEventLoop, job: Callable[[], None], uses
     """Unlike Thread.start(), this does not block the loop until the job runs."""
     if not uses_pool and loop in _shared_loops:
         _Worker.run(job)
-    elif not isinstance(loop, NativeThreadLoop) or patcher() is None:
+    elif not _is_native(loop) or patcher() is None:
         _thread.start_new_thread(job, ())
     elif uses_pool and (hub := _callers_hub.get(loop.latest_hub)) is not None and hub.loop is not None:
         hub.loop.run_callback_threadsafe(GREEN_LIBRARIES["gevent"].spawn, job)

@@ -43,10 +43,6 @@ class _State(enum.Enum):
     ABANDONED = enum.auto()  # the loop belongs to the parent process
 
 
-class _NativeLoop(threads.NativeThreadLoop, BackgroundLoop):
-    pass
-
-
 class _TolerantSelector(SelectorWrapper):
     """Reports a failure of `select()` and lets the loop go on, whose timers can close the sockets that cause it."""
 
@@ -76,11 +72,11 @@ class IOThread:
             cooperative or threads.native_selector(), self._on_select_error
         )
         if cooperative is None:
-            self.loop: BackgroundLoop = _NativeLoop(self._selector)
+            self.loop = BackgroundLoop(self._selector, native=True)
             self.loop.call_soon(self._open_gate)
         else:
             self._selector = threads.HidingSelector(self._selector)
-            self.loop = BackgroundLoop(self._selector)
+            self.loop = BackgroundLoop(self._selector, native=False)
         self.state = _State.SERVING
         self.exiting = False  # the program's exit can stop only the calls that this thread runs
         self._get_ident = greenlets.native_ident if cooperative is None else threading.get_ident

@@ -27,7 +27,7 @@ from .._transport.base import Route
 from .renewal import renew_while_blocked
 
 
-class _WatchdogLoop(threads.NativeThreadLoop, BackgroundLoop):
+class _WatchdogLoop(BackgroundLoop):
     def offload(self, callback: Callable[[], object]) -> None:
         if not greenlets.are_greenlets():
             return run_later(callback)
@@ -43,7 +43,7 @@ class _Watchdog:
     """One run of the thread, until a fork or exit."""
 
     def __init__(self) -> None:
-        self._loop = _WatchdogLoop(threads.native_selector())
+        self._loop = _WatchdogLoop(threads.native_selector(), native=True)
         self._wakeup = asyncio.Event()
         self._tasks: dict[Session | Route, asyncio.Task[None]] = {}
         self._thread: threads.NativeThread | None = None
