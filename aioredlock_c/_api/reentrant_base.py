@@ -11,8 +11,7 @@ from .._arguments import LockName, Seconds
 from .._clients.types import Client
 from .._compat.frames import Scope
 from .._holds.group import Algorithm, HoldGroup
-from .._holds.key import KeyHold
-from .._holds.mutex import Mutex
+from .._holds.key import KeyHold, Mutex
 from .._holds.owners import Caller, Mode
 from .._options import DEFAULT_STALL_LIMIT, DEFAULT_TTL, LockOptions, WaitPolicy, lock_options
 from .._primitives.all_of.primitive import acquire_all, acquire_one

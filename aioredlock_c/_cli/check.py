@@ -13,7 +13,6 @@ from redis.exceptions import NoPermissionError, RedisError
 from .._keys import queue_key
 from . import trials
 from .database import Database
-from .facts import listed_replicas, read_facts
 from .findings import (
     ASK_THE_SERVER,
     Finding,
@@ -64,7 +63,7 @@ class _Primary:
 async def _examine(database: Database, node: Node, address: str | None, name: str | None) -> _Primary:
     primary = _Primary(address)
     with primary.reporting_errors(database):
-        facts = await read_facts(node)
+        facts = await _read_facts(node)
         if primary.add(judge_server(facts)) is Status.FAIL:
             return primary
         primary.add(judge_eviction(facts))
@@ -73,7 +72,9 @@ async def _examine(database: Database, node: Node, address: str | None, name: st
             primary.scratch = scratch
             for trial in trials.queue, trials.fencing, trials.read_write, trials.semaphore:
                 primary.add(await trial(scratch))
-        primary.replicas = count_replicas(facts, await listed_replicas(node) if database.is_cluster else None)
+        primary.replicas = count_replicas(
+            facts, await _listed_replicas(node) if database.is_cluster else None
+        )
         primary.add(judge_replicas(primary.replicas))
     return primary
 
@@ -125,7 +126,7 @@ async def _protection_findings(database: Database, primaries: list[_Primary]) ->
 
 async def _findings(database: Database, name: str | None) -> list[Finding]:
     # CLUSTER may have been renamed.
-    if database.is_cluster or (await read_facts(database.seed)).get("cluster_enabled") == "1":
+    if database.is_cluster or (await _read_facts(database.seed)).get("cluster_enabled") == "1":
         findings = [await _cluster_finding(database)]
         primaries = await _examine_cluster(database, name)
     else:
@@ -166,3 +167,42 @@ async def check(client: Redis, key: str | None = None, *, as_json: bool = False)
         print("\n".join(map(_as_line, findings)))
     is_fit = all(finding.status in (Status.OK, Status.WARNING) for finding in findings)
     return EXIT_OK if is_fit else EXIT_NOT_FIT
+
+
+# ---- a server's description of itself ----
+
+
+def _fields(reply: object) -> dict[str, str]:
+    """Return the text fields of a reply that alternates names and values; none for an error."""
+    items = reply if isinstance(reply, list) else []
+    return {
+        name.decode(errors="replace"): value.decode(errors="replace")
+        for name, value in zip(items[::2], items[1::2], strict=False)
+        if isinstance(name, bytes) and isinstance(value, bytes)
+    }
+
+
+async def _read_facts(node: Node) -> dict[str, str]:
+    """Return the fields of INFO. Those that are missing are taken from HELLO and CONFIG GET, if possible."""
+    info = await node.attempt("INFO")
+    lines = info.decode(errors="replace").splitlines() if isinstance(info, bytes) else []
+    facts = dict(line.split(":", 1) for line in lines if ":" in line)
+    if "role" not in facts or "redis_version" not in facts:
+        hello = _fields(await node.attempt("HELLO"))
+        facts.setdefault("role", hello.get("role", ""))
+        facts.setdefault("redis_version", hello.get("version", ""))
+        facts.setdefault("cluster_enabled", "1" if hello.get("mode") == "cluster" else "")
+    if "maxmemory_policy" not in facts:
+        for name, value in _fields(await node.attempt("CONFIG", "GET", "maxmemory*")).items():
+            facts.setdefault(name.replace("-", "_"), value)
+    return facts
+
+
+async def _listed_replicas(node: Node) -> int | None:
+    """Count a cluster node's replicas, including those that are down."""
+    table = await node.attempt("CLUSTER", "NODES")
+    if not isinstance(table, bytes):
+        return None
+    rows = [line.split()[:4] for line in table.splitlines()]
+    own_ids = {node_id for node_id, _, flags, _ in rows if b"myself" in flags}
+    return sum(primary_id in own_ids for *_, primary_id in rows)

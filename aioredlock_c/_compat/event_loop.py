@@ -92,6 +92,11 @@ def _raise(error: BaseException) -> None:
 # ---- creating a loop ----
 
 
+def unread_data(reader: asyncio.StreamReader) -> bytes:
+    """Return the data that a reader has buffered, without consuming it. Its public methods would wait for more."""
+    return bytes(reader._buffer)  # type: ignore[attr-defined]
+
+
 class _QuietConstructor(BaseSelectorEventLoop):
     _make_self_pipe: Callable[[], None]
 

@@ -11,8 +11,7 @@ from .._clients.errors import Cause
 from .._compat.frames import Scope, is_suspended
 from .._session.session import Session
 from .base import Owner
-from .key import Failure, KeyHold
-from .mutex import Mutex
+from .key import Failure, KeyHold, Mutex
 from .operation import Batch
 
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ import enum
 import sys
 import warnings
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import NoReturn, TypeAlias
 
 from .. import _core
@@ -42,6 +43,21 @@ _REMEDIES: dict[Reason, str] = {
 NOT_HELD = (
     "is not held: it was not acquired, was already released, or belongs to another thread, process or object"
 )
+
+
+@dataclass(slots=True)
+class Mutex:
+    """One key, and the options with which to acquire it.
+
+    Attributes:
+        name: The key as it is passed to the client.
+        server_key: The key on the server. It differs if the client adds a prefix.
+    """
+
+    client: Client
+    name: str
+    server_key: str
+    options: _core.Options
 
 
 class ReleaseOutcome(enum.Enum):

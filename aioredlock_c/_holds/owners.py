@@ -17,7 +17,7 @@ from .._log import log
 from .._transport.detect import effective_client
 from .base import CallerRef, Owner, ThreadId
 from .inner import InnerHold
-from .mutex import Mutex
+from .key import Mutex
 
 Mode: TypeAlias = Literal["exclusive", "read", "write"]
 _KeyId: TypeAlias = tuple[int, int, str, Mode]

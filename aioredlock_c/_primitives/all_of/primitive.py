@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from ..._holds.group import HoldGroup
 from ..._holds.inner import InnerHold
-from ..._holds.mutex import Mutex
+from ..._holds.key import Mutex
 from ..._holds.owners import Caller
 from ..._options import WaitPolicy
 from ..steps import BusyError, Steps, run_steps

@@ -18,7 +18,7 @@ from ..._clients.types import Client
 from ..._core import _fork_generation
 from ..._holds.group import HoldGroup
 from ..._holds.inner import InnerHold
-from ..._holds.mutex import Mutex
+from ..._holds.key import Mutex
 from ..._holds.owners import Caller, Mode
 from ..._keys import READERS, TURN, related_key
 from ..._options import WaitPolicy

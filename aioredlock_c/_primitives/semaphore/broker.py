@@ -15,8 +15,7 @@ from ..._compat import clock
 from ..._compat.event_loop import running_loop, start_task
 from ..._core import _fork_generation
 from ..._holds.inner import CLEANUP_TIMEOUT, InnerHold
-from ..._holds.key import KeyHold
-from ..._holds.mutex import Mutex
+from ..._holds.key import KeyHold, Mutex
 from ..._options import lock_options
 from ..._session.session import Session
 from ..._session.silence import wait_for_reply

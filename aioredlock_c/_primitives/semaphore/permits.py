@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from ..._clients.types import Client
 from ..._compat.event_loop import jitter
-from ..._holds.mutex import Mutex
+from ..._holds.key import Mutex
 from ..._keys import permit_key
 from ..._options import LockOptions
 from ..._transport.detect import effective_client

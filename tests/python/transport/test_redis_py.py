@@ -12,7 +12,7 @@ from support.client_kinds import close, kinds
 from support.waiting import aeventually
 
 from aioredlock_c._clients import redis_py
-from aioredlock_c._compat.streams import unread_data
+from aioredlock_c._compat.event_loop import unread_data
 from aioredlock_c._transport.direct import DirectRoute
 
 each_kind = pytest.mark.parametrize("kind", kinds("tcp"), ids=str)
