@@ -20,6 +20,7 @@ from .._compat.event_loop import require_loop
 from .._compat.frames import Carrier, Scope, scope_of
 from .._compat.introspection import CoroutineMethod
 from .._events import observe
+from .._holds.base import BaseHold
 from .._holds.key import KeyHold
 from .._holds.on_lost import BlockCanceller, LoopCallback
 from .._holds.owners import task_lineage
@@ -74,7 +75,7 @@ def check_cancellable(on_lost: object, key: str, *, in_block: bool) -> None:
         raise RuntimeError(f'lock {key!r}: on_lost="cancel" must be used inside an asyncio task')
 
 
-def watch_for_loss(hold: holding.AnyHold, on_lost: OnLost[T], subject: T) -> None:
+def watch_for_loss(hold: BaseHold, on_lost: OnLost[T], subject: T) -> None:
     """Apply `on_lost` to a hold that the running task has acquired. A callback gets `subject` as its first argument."""
     if callable(on_lost):
         holding.set_on_lost(hold, LoopCallback(on_lost, subject))
@@ -82,7 +83,7 @@ def watch_for_loss(hold: holding.AnyHold, on_lost: OnLost[T], subject: T) -> Non
         holding.set_on_lost(hold, BlockCanceller(task))
 
 
-async def release_hold(hold: holding.AnyHold) -> None:
+async def release_hold(hold: BaseHold) -> None:
     """Release a hold and notify its observers."""
     if hold.observation is not None:
         hold.observation.release_started()

@@ -11,12 +11,11 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar, cast
 
 from .._compat.frames import Scope
-from .._holds.base import CallerRef
+from .._holds.base import BaseHold, CallerRef
 from .._holds.key import KeyHold
-from .holding import AnyHold
 from .ownership import ended_by_exit, is_manual
 
-HoldT = TypeVar("HoldT", bound=AnyHold)
+HoldT = TypeVar("HoldT", bound=BaseHold)
 HandleT = TypeVar("HandleT")
 ItemT = TypeVar("ItemT")
 
@@ -53,7 +52,7 @@ class Entry(Generic[HoldT, HandleT]):
         return self.hold.open and not self.vacated
 
     def remaining(self) -> float:
-        """See `Hold`."""
+        """See `BaseHold`."""
         return self.hold.remaining()
 
     def live_handle(self) -> HandleT | None:

@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 from .. import _arguments
 from .._arguments import Seconds
 from .._clients.errors import cause_of
 from .._events import Observation
-from .._holds.base import LossCallback
-from .._holds.group import HoldGroup
-from .._holds.key import KeyHold, ReleaseOutcome
+from .._holds.base import BaseHold, LossCallback, ReleaseOutcome
+from .._holds.key import KeyHold
 from .._holds.on_lost import BlockCanceller
 from .._log import log, printable
 from .._options import LockOptions, RedissonOptions, WaitLimit
 from .._queries.queries import fencing_token
 from .._queries.runner import Runner
 from ..exceptions import LockError, LockLostError, LockNotAcquiredError, lock_error
-
-AnyHold: TypeAlias = KeyHold | HoldGroup
 
 _AFTER_THE_BLOCK = " (the body has ended)"
 
@@ -48,13 +43,13 @@ def not_acquired_error(
     return lock_error(LockNotAcquiredError, client, key, text, subject)
 
 
-def set_on_lost(hold: AnyHold, callback: LossCallback) -> None:
+def set_on_lost(hold: BaseHold, callback: LossCallback) -> None:
     """Report a loss to `callback` instead of the log."""
     hold.on_lost = callback
     hold.add_loss_callback(callback)
 
 
-def report_wait(observation: Observation, hold: AnyHold | None) -> None:
+def report_wait(observation: Observation, hold: BaseHold | None) -> None:
     """Report a wait that has ended without an exception, and go on observing the hold."""
     observation.wait_ended("given up" if hold is None else "acquired")
     if hold is not None:
@@ -62,7 +57,7 @@ def report_wait(observation: Observation, hold: AnyHold | None) -> None:
         hold.add_loss_callback(observation.lost)
 
 
-def report_release(hold: AnyHold) -> None:
+def report_release(hold: BaseHold) -> None:
     """Report to the hold's observers how its release has ended."""
     if hold.observation is not None and not hold.open:
         confirmed = hold.release_outcome is ReleaseOutcome.RELEASED
@@ -89,7 +84,7 @@ def take_over_permit(hold: KeyHold) -> bool:
     return True
 
 
-def ensure_held(hold: AnyHold, seconds: Seconds | None = None) -> None:
+def ensure_held(hold: BaseHold, seconds: Seconds | None = None) -> None:
     """Implement `ensure_held()`."""
     required = 0.0 if seconds is None else _arguments.ttl("seconds", seconds)
     remaining = hold.remaining()
@@ -122,7 +117,7 @@ async def fence(hold: KeyHold, runner: Runner) -> int:
 
 
 def handle_exit_error(
-    hold: AnyHold,
+    hold: BaseHold,
     options: LockOptions | RedissonOptions,
     error: Exception,
     raised: object,

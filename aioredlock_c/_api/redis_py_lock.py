@@ -20,7 +20,8 @@ from .. import _arguments
 from .._arguments import LockName, Seconds
 from .._clients.redis_py import errors_of
 from .._clients.types import Client
-from .._holds.key import NOT_HELD, KeyHold
+from .._holds.base import NOT_HELD
+from .._holds.key import KeyHold
 from .._options import LockOptions, WaitLimit, WaitPolicy, lock_options
 from .._queries.queries import key_has_no_ttl, key_value
 from .._queries.runner import Runner

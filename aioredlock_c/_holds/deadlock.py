@@ -22,10 +22,12 @@ _NOT_REENTRANT = (
     "The lock is not reentrant: release it first, or use RLock with the same client in both places"
 )
 
-Hold: TypeAlias = _core.Hold[Client, Session]
+_Hold: TypeAlias = _core.Hold[Client, Session]
 
 
-def check_self_wait(waiting: Hold, held: Hold, *, unlimited: bool, same_lock: bool, suspended: bool) -> None:
+def check_self_wait(
+    waiting: _Hold, held: _Hold, *, unlimited: bool, same_lock: bool, suspended: bool
+) -> None:
     """Fail a wait that can never end, and log one that probably cannot succeed.
 
     Args:
@@ -60,7 +62,7 @@ def check_self_wait(waiting: Hold, held: Hold, *, unlimited: bool, same_lock: bo
 class _Confirmation:
     """Asks the server first: a second client may use another one, and a key with a timeout may have been deleted."""
 
-    def __init__(self, waiting: Hold, held: Hold, react: Callable[[Hold], None]) -> None:
+    def __init__(self, waiting: _Hold, held: _Hold, react: Callable[[_Hold], None]) -> None:
         self._waiting, self._held, self._react = weakref.ref(waiting), weakref.ref(held), react
 
     def schedule(self, delay: float) -> None:
@@ -84,15 +86,15 @@ class _Confirmation:
             self._react(waiting)
 
 
-def _fail(waiting: Hold) -> None:
+def _fail(waiting: _Hold) -> None:
     waiting.fail_acquire(_deadlock_error(waiting))
 
 
-def _kind_of(waiting: Hold) -> str:
+def _kind_of(waiting: _Hold) -> str:
     return "task" if waiting.thread is None else "thread"
 
 
-def _deadlock_error(waiting: Hold) -> RuntimeError:
+def _deadlock_error(waiting: _Hold) -> RuntimeError:
     return RuntimeError(
         f"lock {waiting.key!r} is already held by the current {_kind_of(waiting)}, which would wait forever "
         f"(deadlock). {_NOT_REENTRANT}. If another {_kind_of(waiting)} is going to end the block, as with an ExitStack "
@@ -100,7 +102,7 @@ def _deadlock_error(waiting: Hold) -> RuntimeError:
     )
 
 
-def _log_futile_wait(waiting: Hold) -> None:
+def _log_futile_wait(waiting: _Hold) -> None:
     log.warning(
         "lock %r is already held by the current task, which is waiting for it again. %s",
         waiting.key,
@@ -108,7 +110,7 @@ def _log_futile_wait(waiting: Hold) -> None:
     )
 
 
-def _log_wait_for_generator(waiting: Hold) -> None:
+def _log_wait_for_generator(waiting: _Hold) -> None:
     log.warning(
         "lock %r is already held by the current %s, which is waiting for it again. A suspended generator has the "
         "lock: the wait succeeds only if something else resumes or closes that generator",

@@ -9,14 +9,11 @@ from typing import TypeAlias
 from .._clients.types import Client
 from .._compat.event_loop import running_loop
 from .._compat.frames import Scope
-from .._events import Observation
-from .._log import log
 from .._options import WaitPolicy
 from .._session.stats import Tally
 from ..exceptions import LockError, LockLostError, Reason, lock_error
-from .base import LossCallback
+from .base import NOT_HELD, BaseHold, ReleaseOutcome
 from .inner import InnerHold, KeyUser
-from .key import NOT_HELD, ReleaseOutcome
 from .operation import release_together
 from .owners import Caller
 
@@ -24,17 +21,14 @@ from .owners import Caller
 Algorithm: TypeAlias = Callable[["HoldGroup", Caller, WaitPolicy], Awaitable[bool]]
 
 
-class HoldGroup:
-    """A `Hold` of several keys, which ends with the first of them. Its attributes mean the same as in `KeyHold`.
+class HoldGroup(BaseHold):
+    """A hold of several keys, which ends with the first of them.
 
     Attributes:
-        key: The lock's name in messages.
         holds: Its keys, until it is released.
     """
 
-    on_lost: LossCallback | None = None
-    observation: Observation | None = None
-    release_outcome = ReleaseOutcome.RELEASED
+    key = ""
     acquired = open = reported = _release_failed = False
 
     def __init__(self, client: Client, key: str, scope: Scope) -> None:
@@ -43,7 +37,6 @@ class HoldGroup:
         # Its entry in the users of each. The garbage collector clears these before a generator's clean-up releases.
         self._references: list[weakref.ref[KeyUser]] = []
         self._lost: InnerHold | None = None
-        self._loss_callbacks: list[LossCallback] = []
         self._tally = Tally(client)
 
     async def acquire(self, algorithm: Algorithm, caller: Caller, wait: WaitPolicy) -> HoldGroup | None:
@@ -69,7 +62,7 @@ class HoldGroup:
         self.holds.append(hold)
 
     def remaining(self) -> float:
-        """See `Hold`."""
+        """See `BaseHold`."""
         holds = self.holds
         return holds[0].remaining() if len(holds) == 1 else min(map(InnerHold.remaining, holds), default=0.0)
 
@@ -81,7 +74,7 @@ class HoldGroup:
 
     @property
     def reason(self) -> Reason | None:
-        """Why the hold was lost, or None."""
+        """See `BaseHold`."""
         lost = self._lost_hold()
         return None if lost is None else lost.reason
 
@@ -91,17 +84,6 @@ class HoldGroup:
         return (
             lock_error(LockLostError, self.redis, self.key, NOT_HELD) if lost is None else lost.loss_error()
         )
-
-    def log_loss(self) -> None:
-        """Log the loss, unless the application knows of it already."""
-        if not self.reported:
-            self.reported = True
-            log.warning("%s", self.loss_error())
-
-    def add_loss_callback(self, callback: LossCallback) -> None:
-        """See `Hold`."""
-        self._loss_callbacks.append(callback)
-        self._run_loss_callbacks()
 
     def key_ended(self, hold: InnerHold) -> None:
         """See `KeyUser`. The other keys stay held until the release."""
@@ -118,18 +100,10 @@ class HoldGroup:
                 self._tally.count("lost")
                 self._run_loss_callbacks()
 
-    def _run_loss_callbacks(self) -> None:
-        while self._lost is not None:
-            try:
-                callback = self._loss_callbacks.pop(0)  # atomic: the acquiring thread may be here too
-            except IndexError:
-                return
-            callback(self.loss_error())
-
     # ---- the end ----
 
     async def release(self) -> None:
-        """See `Hold`. Keys that another level of re-entry still uses stay held. It can run `Taskless`."""
+        """See `BaseHold`. Keys that another level of re-entry still uses stay held. It can run `Taskless`."""
         was_held, holds = self.remaining() > 0, self.holds
         if running_loop() is not self._tally.loop and any(hold.remaining() > 0 for hold in holds):
             raise RuntimeError(
@@ -161,7 +135,7 @@ class HoldGroup:
         return isinstance(error, LockError) or self._release_failed
 
     def abandon(self) -> None:
-        """See `Hold`."""
+        """See `BaseHold`."""
         for hold in self._leave():
             hold.abandon()
 

@@ -1,10 +1,9 @@
-"""The hold of one key. The C base class has the lease; this class has the errors, logging and callbacks."""
+"""The hold of one key. The C base class has the lease; this class has the errors."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import enum
 import sys
 import warnings
 from collections.abc import Callable
@@ -15,11 +14,10 @@ from .. import _core
 from .._clients.errors import Cause
 from .._clients.types import Client
 from .._compat.frames import is_suspended, may_outlive_finalizers
-from .._events import Observation
 from .._log import log, printable
 from .._session.session import Session, session_of
 from ..exceptions import LockError, LockLostError, LockNotOwnedError, Reason, lock_error
-from .base import LossCallback
+from .base import NOT_HELD, BaseHold, ReleaseOutcome
 from .deadlock import check_self_wait
 
 # The text of an error reply, or the exception that a relay's client raised for it.
@@ -40,9 +38,6 @@ _REMEDIES: dict[Reason, str] = {
     "limit": "Increase timeout={ttl:g}, call extend(), or pass renew=True. To limit the wait, use blocking_timeout",
     "deleted": "Look for a forced release, eviction, a restart or a failover",
 }
-NOT_HELD = (
-    "is not held: it was not acquired, was already released, or belongs to another thread, process or object"
-)
 
 
 @dataclass(slots=True)
@@ -60,20 +55,10 @@ class Mutex:
     options: _core.Options
 
 
-class ReleaseOutcome(enum.Enum):
-    """How a release ended."""
-
-    RELEASED = enum.auto()
-    NOT_HELD = enum.auto()  # lost, or ended in another way before the release
-    UNCONFIRMED = enum.auto()  # an error, or no reply
-
-
-class KeyHold(_core.Hold[Client, Session]):
-    """One acquisition of one key; a `Hold`. C creates it without calling `__init__`, so the defaults are here.
+class KeyHold(_core.Hold[Client, Session], BaseHold):
+    """One acquisition of one key. The C base must come first: it implements the lease, the release and `abandon`.
 
     Attributes:
-        on_lost: The loss callback for the lock's `on_lost` argument. Without one, a loss is logged.
-        observation: The timing for `watch_locks`.
         keeps_token: This timed hold has ended, with its event loop or by `do_release`, but `local.token` remains.
         failure: Why the engine has ended its acquire with an error. A relay's exception cannot carry that.
         exiting: An exit is ending its block, so no other exit may choose it.
@@ -81,18 +66,14 @@ class KeyHold(_core.Hold[Client, Session]):
             callback each would be costly.
     """
 
-    on_lost: LossCallback | None = None
-    observation: Observation | None = None
-    release_outcome = ReleaseOutcome.RELEASED
     failure: Cause | None = None
     keeps_token = exiting = False
     note_loss: Callable[[int], None] | None = None
     entry_number = 0
-    _loss_callbacks: list[LossCallback] | None = None
 
     @property
     def reason(self) -> Reason | None:
-        """Why the hold was lost, or None."""
+        """See `BaseHold`."""
         return _REASONS.get(self._reason)
 
     @property
@@ -106,23 +87,8 @@ class KeyHold(_core.Hold[Client, Session]):
 
     # ---- losses ----
 
-    def add_loss_callback(self, callback: LossCallback) -> None:
-        """See `Hold`."""
-        if self._loss_callbacks is None:
-            self._loss_callbacks = []
-        self._loss_callbacks.append(callback)
-        self._run_loss_callbacks()
-
-    def _run_loss_callbacks(self) -> None:
-        while self._loss_callbacks and self._reason:
-            try:
-                callback = self._loss_callbacks.pop(0)
-            except IndexError:  # another thread took the last one
-                return
-            callback(self.loss_error())
-
     def loss_error(self) -> LockLostError:
-        """Create the error that says why it was lost, or only that it is not held."""
+        """See `BaseHold`."""
         text = NOT_HELD if self.reason is None else f"was lost: {_EXPLANATIONS[self.reason]}"
         if self._error is not None:
             text += f": {printable(self._error)}"
@@ -139,12 +105,6 @@ class KeyHold(_core.Hold[Client, Session]):
         return lock_error(
             LockError if self.options.shared else LockNotOwnedError, self.redis, self.key, NOT_HELD
         )
-
-    def log_loss(self) -> None:
-        """Log the loss, unless the application knows of it already."""
-        if not self.reported:
-            self.reported = True
-            log.warning("%s", self.loss_error())
 
     # ---- the lease ----
 

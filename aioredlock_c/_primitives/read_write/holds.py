@@ -52,7 +52,7 @@ class WriterHold(InnerHold):
             await self._turn_release.wait(CLEANUP_TIMEOUT)
 
     def abandon(self) -> None:
-        """See `Hold`."""
+        """See `BaseHold`."""
         super().abandon()
         self.turn.abandon()
 
@@ -134,7 +134,7 @@ class ReaderHold(RelatedHold):
             await wait_for_reply(self._leaving.finished, CLEANUP_TIMEOUT, self.readers.session._silent_for)
 
     def abandon(self) -> None:
-        """See `Hold`."""
+        """See `BaseHold`."""
         super().abandon()
         self.readers.call_on_loop(self._leave)
 

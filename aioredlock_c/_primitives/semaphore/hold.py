@@ -37,7 +37,7 @@ class PermitHold(KeyHold):
         return super().release()
 
     async def release(self) -> None:  # type: ignore[override]  # more than one operation
-        """See `Hold`."""
+        """See `BaseHold`."""
         await self.finish_release(self.release_key())
 
     async def finish_release(self, key_released: Awaitable[None]) -> None:
@@ -46,7 +46,7 @@ class PermitHold(KeyHold):
         await self.reporter.flush()
 
     def abandon(self) -> None:
-        """See `Hold`."""
+        """See `BaseHold`."""
         super().abandon()
         self.reporter.hold_ends(self.number)
 
