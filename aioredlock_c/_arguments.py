@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from datetime import timedelta
 from typing import NoReturn, SupportsFloat, SupportsIndex, TypeAlias
 
+from ._keys import permit_key
 from ._log import log
 
 Seconds: TypeAlias = SupportsFloat | SupportsIndex | timedelta
@@ -122,6 +123,11 @@ def permit_count(value: SupportsIndex) -> int:
     if operator.index(value) < 1:
         raise ValueError(f"limit must be at least 1, not {value}")
     return operator.index(value)
+
+
+def semaphore_name(value: object, limit: int) -> str:
+    """Return the `name` of a semaphore. It must leave room for the suffix of the last permit."""
+    return key_text("name", value, MAX_NAME_BYTES - len(permit_key("", limit)))
 
 
 def check_callback(argument: str, value: object, *, awaited: bool = False) -> None:

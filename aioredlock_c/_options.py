@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 import functools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple
 
@@ -170,6 +170,45 @@ _CONSTANT_TYPES = frozenset({type(None), bool, int, float})
 _remembered_options: Callable[..., LockOptions] = functools.lru_cache(maxsize=128, typed=True)(
     _validated_options
 )
+
+
+def reentrant_options(
+    lock: object,
+    unknown: Mapping[str, object],
+    blocking: bool,
+    lease: Seconds | None,
+    blocking_timeout: Seconds | None,
+    raise_on_release_error: bool,
+    yield_to_pollers: bool,
+    stall_limit: Seconds = DEFAULT_STALL_LIMIT,
+) -> LockOptions:
+    """Validate the keyword arguments of the constructor of a reentrant `lock`. Raises TypeError or ValueError."""
+    _arguments.reject_unknown(type(lock).__name__, unknown, always_renewed=True)
+    _check_blocking(blocking)
+    return lock_options(
+        blocking=blocking is not False,
+        lease=lease,
+        blocking_timeout=_arguments.wait_timeout(blocking_timeout),
+        raise_on_release_error=raise_on_release_error,
+        stall_limit=stall_limit,
+        yield_to_pollers=yield_to_pollers,
+    )
+
+
+def reentrant_wait(
+    options: LockOptions, blocking: bool | None, blocking_timeout: Seconds | None
+) -> WaitPolicy:
+    """Validate the arguments of a reentrant lock's `acquire()`. Raises TypeError or ValueError."""
+    _check_blocking(blocking)
+    return options.resolve_wait(blocking, _arguments.wait_timeout(blocking_timeout))
+
+
+def _check_blocking(blocking: object) -> None:
+    if blocking is not None and not isinstance(blocking, bool):
+        raise TypeError(
+            f"blocking must be True or False, not {type(blocking).__name__}: "
+            "use blocking_timeout=... to limit the wait"
+        )
 
 
 @dataclass(frozen=True)

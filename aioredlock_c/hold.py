@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from ._api import holding
 from ._api.aio_base import TASK_RUNNER, release_hold
-from ._api.reentrant_base import HoldBase
+from ._api.handle import Handle
 from ._arguments import LockName
 from ._holds.on_lost import BlockCanceller
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 
-class Hold(HoldBase):
+class Hold(Handle):
     """One acquisition of an `RLock`, a `MultiLock` or a `ReadWriteLock`.
 
     `acquire()` and `async with` return it; do not create one yourself. Any task on the same event loop may release it.

@@ -6,23 +6,29 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from . import _arguments
+from ._api import holding
 from ._api.aio_base import TASK_RUNNER, OnLost, release_hold, watch_for_loss
 from ._api.aio_shared import SharedByTasks
-from ._api.reentrant_base import MultiLockKind, ReadWriteKind, ReentrantBase, RLockKind, reentrant_options
+from ._api.hold_table import HoldTable
 from ._arguments import LockName, Seconds
 from ._clients.types import AsyncClient
 from ._compat.introspection import hide_var_keywords
 from ._holds.group import HoldGroup
-from ._holds.owners import Mode
-from ._options import DEFAULT_STALL_LIMIT, DEFAULT_TTL, LockOptions
+from ._options import DEFAULT_STALL_LIMIT, DEFAULT_TTL, LockOptions, reentrant_options, reentrant_wait
+from ._primitives.all_of.primitive import AllOf
+from ._primitives.read_write.primitive import Read, Write
+from ._primitives.reentrant import ReentrantPrimitive, display_names
 from .hold import Hold
 
 if TYPE_CHECKING:
     from typing_extensions import Never
 
 
-class Reentrant(ReentrantBase[Hold], SharedByTasks[HoldGroup, Hold]):
+class Reentrant(SharedByTasks[HoldGroup, Hold]):
     """The base class of `RLock` and `MultiLock`, and the type of each side of a `ReadWriteLock`."""
+
+    names: tuple[str, ...] = ()
+    __reduce_ex__ = holding.refuse_copy
 
     def __init__(
         self,
@@ -30,10 +36,16 @@ class Reentrant(ReentrantBase[Hold], SharedByTasks[HoldGroup, Hold]):
         names: Sequence[str | bytes],
         options: LockOptions,
         on_lost: OnLost[Hold],
-        mode: Mode,
+        primitive: type[ReentrantPrimitive],
     ) -> None:
-        super().__init__(redis, names, options, on_lost, mode)
-        self._arl_on_lost = on_lost
+        _arguments.check_on_lost(on_lost, threaded=False)
+        super().__init__(redis, options, HoldTable())
+        self.name, self.names = display_names(redis, names)
+        primitive.check_supported(redis, self.name)
+        self._arl_given_names, self._arl_primitive_class, self._arl_on_lost = names, primitive, on_lost
+
+    def __repr__(self) -> str:
+        return f"<{self._arl_primitive_class.label or type(self).__name__} name={self.name!r}>"
 
     async def acquire(
         self, blocking: bool | None = None, blocking_timeout: Seconds | None = None
@@ -61,7 +73,7 @@ class Reentrant(ReentrantBase[Hold], SharedByTasks[HoldGroup, Hold]):
             RedisError: The server returned an error, or was unavailable until the wait ended.
         """
         return await self._arl_acquire(
-            self._arl_wait(blocking, blocking_timeout), self._arl_scope(), in_block=False
+            reentrant_wait(self._arl_options, blocking, blocking_timeout), self._arl_scope(), in_block=False
         )
 
     async def release(self) -> None:
@@ -87,7 +99,10 @@ class Reentrant(ReentrantBase[Hold], SharedByTasks[HoldGroup, Hold]):
         Raises:
             RedisError: The server is unavailable or returned an error.
         """
-        return await self._arl_is_held(TASK_RUNNER)
+        return await self._arl_primitive().is_taken(TASK_RUNNER)
+
+    def _arl_primitive(self) -> ReentrantPrimitive:
+        return self._arl_primitive_class(self.redis, self.name, self._arl_given_names, self._arl_options)
 
     def _arl_new_handle(self, hold: HoldGroup) -> Hold:
         handle = Hold(hold, self._arl_options)
@@ -95,7 +110,7 @@ class Reentrant(ReentrantBase[Hold], SharedByTasks[HoldGroup, Hold]):
         return handle
 
 
-class RLock(Reentrant, RLockKind):
+class RLock(Reentrant):
     """A reentrant distributed lock: the task that holds it can acquire it again without a round trip.
 
     Use it as an asynchronous context manager::
@@ -167,10 +182,10 @@ class RLock(Reentrant, RLockKind):
             yield_to_pollers,
             stall_limit,
         )
-        super().__init__(redis, [_arguments.lock_name(name)], options, on_lost, "exclusive")
+        super().__init__(redis, [_arguments.lock_name(name)], options, on_lost, AllOf)
 
 
-class MultiLock(Reentrant, MultiLockKind):
+class MultiLock(Reentrant):
     """A reentrant distributed lock on several keys, which acquires all of them or none.
 
     Use it as an asynchronous context manager::
@@ -242,10 +257,10 @@ class MultiLock(Reentrant, MultiLockKind):
             yield_to_pollers,
             stall_limit,
         )
-        super().__init__(redis, _arguments.lock_names(names), options, on_lost, "exclusive")
+        super().__init__(redis, _arguments.lock_names(names), options, on_lost, AllOf)
 
 
-class ReadWriteLock(ReadWriteKind):
+class ReadWriteLock:
     """A distributed read-write lock, which admits any number of readers or one writer.
 
     Its attributes `read` and `write` are reentrant locks and asynchronous context managers::
@@ -321,8 +336,8 @@ class ReadWriteLock(ReadWriteKind):
             stall_limit,
         )
         names = [_arguments.lock_name(name)]
-        self.read = Reentrant(redis, names, options, on_lost, "read")
-        self.write = Reentrant(redis, names, options, on_lost, "write")
+        self.read = Reentrant(redis, names, options, on_lost, Read)
+        self.write = Reentrant(redis, names, options, on_lost, Write)
         self.read._arl_part_of = self.write._arl_part_of = type(self)
         self.redis, self.name = redis, self.write.name
 

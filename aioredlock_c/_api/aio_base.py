@@ -11,7 +11,7 @@ import inspect
 import sys
 from collections.abc import Awaitable, Callable
 from types import FrameType
-from typing import TYPE_CHECKING, Literal, NoReturn, SupportsIndex, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Literal, TypeAlias, TypeVar
 
 from .. import _arguments, _core
 from .._arguments import Seconds
@@ -202,11 +202,7 @@ class BaseLock(_core.Lock):
             return f"<{type(self).__name__} not initialized>"
         return f"<{type(self).__name__} key={self._arl_key!r} {holding.state_text(self.remaining())}>"
 
-    def __reduce_ex__(self, protocol: SupportsIndex) -> NoReturn:
-        raise TypeError(
-            f"cannot copy or pickle {type(self).__name__}: a lease belongs to one object in one process. "
-            "Create a new lock with the same name"
-        )
+    __reduce_ex__ = holding.refuse_copy
 
     # ---- the Python path ----
 

@@ -68,12 +68,12 @@ class SharedByTasks(SharedBase[HoldT, HandleT]):
         observation = observe(self, self.redis, self.name, threaded=False)
         self._arl_acquiring += 1
         try:
-            server_keys = []
-            for name in self._arl_names():
+            primitive, server_keys = self._arl_primitive(), []
+            for name in primitive.names:
                 if not isinstance(name, str) or may_rewrite_keys(self.redis):
                     name, rest = await resolve(self.redis, name, rest)
                 server_keys.append(name)
-            hold = await self._arl_new_hold(server_keys, caller, rest, scope, in_block)
+            hold = await primitive.acquire(server_keys, caller, rest, scope, in_block)
         except BaseException as error:
             self._arl_acquiring -= 1
             if observation is not None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NoReturn, SupportsIndex
+
 from .. import _arguments
 from .._arguments import Seconds
 from .._clients.errors import cause_of
@@ -67,6 +69,14 @@ def report_release(hold: BaseHold) -> None:
 def state_text(remaining: float) -> str:
     """Describe a lease for a `repr`."""
     return f"held remaining={remaining:.2f}s" if remaining > 0 else "not held"
+
+
+def refuse_copy(self: object, protocol: SupportsIndex, /) -> NoReturn:
+    """Implement `__reduce_ex__`."""
+    raise TypeError(
+        f"cannot copy or pickle {type(self).__name__}: a lease belongs to one object in one process. "
+        "Create a new lock with the same name"
+    )
 
 
 def take_over_permit(hold: KeyHold) -> bool:

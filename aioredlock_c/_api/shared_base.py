@@ -2,25 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, ClassVar, Generic
 
 from .._clients.types import Client
 from .._compat.frames import Scope
 from .._holds.owners import Caller
-from .._options import LockOptions, WaitPolicy
-from .._queries.prefixes import decoded
-from .._queries.queries import written_key
-from .._queries.runner import Runner
-from .._transport.detect import effective_client, may_rewrite_keys
+from .._options import LockOptions
+from .._primitives.base import Primitive
+from .._transport.detect import pools_of
 from ..exceptions import LockError, LockNotAcquiredError
+from . import holding
 from .hold_table import Entry, HandleT, HoldT, HoldTable
 
 
 class SharedBase(Generic[HoldT, HandleT]):
     """Each acquisition is an entry in a table, and its caller receives a public object for it: the handle.
 
-    A public class combines a form (`aio_shared` or `sync_shared`) with a kind (`semaphore_base` or `reentrant_base`).
+    A public class derives from `SharedByTasks` or `SharedByThreads`, and names its primitive and its handle.
 
     Attributes:
         name: The name in messages and events.
@@ -31,8 +29,17 @@ class SharedBase(Generic[HoldT, HandleT]):
     if not TYPE_CHECKING:  # `mock.create_autospec` sees only the attributes of the class
         redis = None
     _arl_threaded: ClassVar[bool]
-    _arl_options: LockOptions
-    _arl_table: HoldTable[HoldT, HandleT]
+    _arl_part_of: type | None = None  # the class of the ReadWriteLock of which this is one side
+
+    def __init__(self, redis: Client, options: LockOptions, table: HoldTable[HoldT, HandleT]) -> None:
+        pools_of(redis, self._arl_threaded)
+        self.redis, self._arl_options, self._arl_table = redis, options, table
+
+    def _arl_new_entry(
+        self, hold: HoldT, caller: Caller, scope: Scope, in_block: bool
+    ) -> Entry[HoldT, HandleT]:
+        hold.scope = scope
+        return Entry(hold, caller.ref, scope, in_block)
 
     def _arl_handle(self, entry: Entry[HoldT, HandleT]) -> HandleT:
         """Return the entry's handle, and create it if there is none."""
@@ -42,35 +49,20 @@ class SharedBase(Generic[HoldT, HandleT]):
             self._arl_table.set_handle(entry, handle)
         return handle
 
-    async def _arl_server_key(self, name: str | bytes, runner: Runner) -> str:
-        """Return the key that the server receives for a name, for a query."""
-        if may_rewrite_keys(effective_client(self.redis)):
-            name = await runner.query(self.redis, written_key(name))
-        return decoded(self.redis, name)
+    def _arl_not_acquired_error(self) -> LockNotAcquiredError:
+        primitive = self._arl_primitive()
+        return holding.not_acquired_error(
+            self.redis, self.name, self._arl_options, primitive.busy_cause(), primitive.noun
+        )
+
+    def _arl_not_held_error(self) -> LockError:
+        return self._arl_primitive().not_held_error(threaded=self._arl_threaded)
 
     # ---- provided by subclasses ----
 
-    def _arl_names(self) -> Sequence[str | bytes]:
-        """Return the names to resolve, as the application gave them."""
-        raise NotImplementedError
-
-    def _arl_new_hold(
-        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
-    ) -> Awaitable[HoldT | None]:
-        """Run the algorithm. `server_keys` are the names with the client's key prefix."""
-        raise NotImplementedError
-
-    def _arl_new_entry(
-        self, hold: HoldT, caller: Caller, scope: Scope, in_block: bool
-    ) -> Entry[HoldT, HandleT]:
-        """Record in a hold who has acquired it, and create its entry."""
+    def _arl_primitive(self) -> Primitive[HoldT]:
+        """Create the algorithm for one call, from the object's current attributes."""
         raise NotImplementedError
 
     def _arl_new_handle(self, hold: HoldT) -> HandleT:
-        raise NotImplementedError
-
-    def _arl_not_acquired_error(self) -> LockNotAcquiredError:
-        raise NotImplementedError
-
-    def _arl_not_held_error(self) -> LockError:
         raise NotImplementedError

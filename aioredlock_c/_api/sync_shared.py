@@ -15,6 +15,7 @@ from .._holds.owners import Caller, begin_thread_acquire, calling_thread
 from .._options import WaitPolicy
 from .._portal.call import Call
 from .._portal.thread import on_io_thread, submit
+from .._primitives.base import Primitive
 from .._primitives.semaphore.any_of import AnyOf
 from .._queries.prefixes import may_rewrite_keys
 from . import holding
@@ -71,12 +72,12 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
         scope = begin_thread_acquire(self, sys._getframe(1).f_back, caller)
         observation = observe(self, self.redis, self.name, threaded=True)
         try:
-            server_keys = []
-            for name in self._arl_names():
+            primitive, server_keys = self._arl_primitive(), []
+            for name in primitive.names:
                 if not isinstance(name, str) or may_rewrite_keys(self.redis):
                     name, wait = resolve(self.redis, name, wait)
                 server_keys.append(name)
-            entry = self._arl_take(progress, server_keys, caller, wait, scope, in_block)
+            entry = self._arl_take(progress, primitive, server_keys, caller, wait, scope, in_block)
         except BaseException as error:
             if observation is not None:
                 observation.wait_failed(error)
@@ -130,6 +131,7 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
     def _arl_take(
         self,
         progress: Progress[HoldT, HandleT],
+        primitive: Primitive[HoldT],
         server_keys: Sequence[str],
         caller: Caller,
         wait: WaitPolicy,
@@ -139,16 +141,12 @@ class SharedByThreads(SharedBase[HoldT, HandleT], SignalGuard):
         """Acquire a hold and add it to the table."""
 
         def start() -> Awaitable[Entry[HoldT, HandleT] | None]:
-            acquire = functools.partial(self._arl_new_hold, server_keys, caller, wait, scope, in_block)
+            acquire = functools.partial(primitive.acquire, server_keys, caller, wait, scope, in_block)
             coroutine = self._arl_keep(progress, acquire, caller, scope, in_block)
-            return coroutine if self._arl_needs_task() else Taskless(coroutine)
+            return coroutine if primitive.needs_task() else Taskless(coroutine)
 
         progress.call = Call()
         return progress.call.run(start)
-
-    def _arl_needs_task(self) -> bool:
-        """Tell whether the algorithm may use a timeout of asyncio, or have to wait after a cancellation."""
-        return True
 
     def _arl_end_acquisition(self, progress: Progress[HoldT, HandleT]) -> None:
         """Select the hold that `release()` ends, and release it if there is one."""

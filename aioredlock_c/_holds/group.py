@@ -3,22 +3,15 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Awaitable, Callable
-from typing import TypeAlias
 
 from .._clients.types import Client
 from .._compat.event_loop import running_loop
 from .._compat.frames import Scope
-from .._options import WaitPolicy
 from .._session.stats import Tally
 from ..exceptions import LockError, LockLostError, Reason, lock_error
-from .base import NOT_HELD, BaseHold, ReleaseOutcome
+from .base import NOT_HELD, BaseHold, CallerRef, ReleaseOutcome
 from .inner import InnerHold, KeyUser
 from .operation import release_together
-from .owners import Caller
-
-# Adds the keys of a lock to a group. It returns False if the wait ends first.
-Algorithm: TypeAlias = Callable[["HoldGroup", Caller, WaitPolicy], Awaitable[bool]]
 
 
 class HoldGroup(BaseHold):
@@ -39,27 +32,29 @@ class HoldGroup(BaseHold):
         self._lost: InnerHold | None = None
         self._tally = Tally(client)
 
-    async def acquire(self, algorithm: Algorithm, caller: Caller, wait: WaitPolicy) -> HoldGroup | None:
-        """Run the algorithm, once. Return the group, or None if it gives up. Then, or if it fails, nothing is held."""
-        try:
-            if await algorithm(self, caller, wait):
-                for hold in self.holds:  # the algorithm does not watch the keys that it has re-entered
-                    if hold.remaining() == 0:
-                        raise hold.loss_error()
-                self.acquired = self.open = True
-                self._tally.acquired()
-            else:
-                self._tally.end("given_up")
-        finally:
-            if not self.acquired:
-                self.abandon()
-        return self if self.acquired else None
-
     def add(self, hold: InnerHold) -> None:
         """Become a user of a key."""
         self._references.append(weakref.ref(self, hold.users.discard))
         hold.users.add(self._references[-1])
         self.holds.append(hold)
+
+    def complete(self, caller: CallerRef, in_block: bool) -> None:
+        """Begin the hold, now that it has all keys. Raises LockLostError if one of them has ended."""
+        for hold in self.holds:  # the algorithm does not watch the keys that it has re-entered
+            if hold.remaining() == 0:
+                raise hold.loss_error()
+        for hold in self.new_keys():
+            hold.in_block, hold.scope, hold.caller = in_block, self.scope, caller
+        self.acquired = self.open = True
+        self._tally.acquired()
+
+    def give_up(self) -> None:
+        """Count that the wait has ended first."""
+        self._tally.end("given_up")
+
+    def new_keys(self) -> list[InnerHold]:
+        """Return the keys that this acquisition has taken and not re-entered."""
+        return [part for hold in self.holds if len(hold.users) == 1 for part in hold.parts()]
 
     def remaining(self) -> float:
         """See `BaseHold`."""

@@ -97,6 +97,11 @@ class Caller:
     def __init__(self, owner: Owner, holdings: Holdings) -> None:
         self.owner, self.holdings, self.ref = owner, holdings, holdings.ref
 
+    @property
+    def is_thread(self) -> bool:
+        """Whether it calls a synchronous lock."""
+        return isinstance(self.owner, int)
+
 
 _of_tasks: weakref.WeakKeyDictionary[asyncio.Task[object], Holdings] = weakref.WeakKeyDictionary()
 _of_greenlets: weakref.WeakKeyDictionary[greenlets.Greenlet, Holdings] = weakref.WeakKeyDictionary()

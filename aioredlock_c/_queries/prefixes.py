@@ -25,6 +25,7 @@ from .._transport.detect import effective_client, encoding_of
 from .._transport.detect import may_rewrite_keys as may_rewrite_keys
 from .dry_run import DryRun
 from .queries import QUERY_TIMEOUT, send, send_sync, written_key
+from .runner import Runner
 
 FIRST_RETRY_DELAY = 0.05  # seconds after a failure to resolve a key; it doubles with each failure
 MAX_RETRY_DELAY = 0.4  # seconds; the limit of that backoff
@@ -87,6 +88,13 @@ def resolve_key_sync(client: Client, name: str | bytes, timeout: float) -> str:
             if (delay := backoff.delay_after(error)) is None:
                 raise
         time.sleep(delay)
+
+
+async def query_key(client: Client, name: str | bytes, runner: Runner) -> str:
+    """Ask the server which key it receives for a name, in one attempt. This serves queries such as `locked()`."""
+    if may_rewrite_keys(effective_client(client)):
+        name = await runner.query(client, written_key(name))
+    return decoded(client, name)
 
 
 class _Backoff:

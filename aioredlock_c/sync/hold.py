@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from .._api import holding
-from .._api.reentrant_base import HoldBase
+from .._api.handle import Handle
 from .._api.sync_base import THREAD_RUNNER, release_hold, run_inline
 from .._arguments import LockName
 from .._core import SignalGuard
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 
-class Hold(HoldBase, SignalGuard):
+class Hold(Handle, SignalGuard):
     """One acquisition of an `RLock`, a `MultiLock` or a `ReadWriteLock`.
 
     `acquire()` and `with` return it; do not create one yourself. Any thread may release it. It is also a context

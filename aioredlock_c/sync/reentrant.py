@@ -6,9 +6,9 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, TypeAlias
 
-from .. import _arguments
+from .. import _arguments, reentrant
 from .._api import holding
-from .._api.reentrant_base import MultiLockKind, ReadWriteKind, ReentrantBase, RLockKind, reentrant_options
+from .._api.hold_table import Entry, HoldTable
 from .._api.sync_base import THREAD_RUNNER, run_inline
 from .._api.sync_shared import Progress, SharedByThreads
 from .._arguments import LockName, Seconds
@@ -16,13 +16,15 @@ from .._clients.types import SyncClient
 from .._compat.frames import Scope
 from .._compat.introspection import hide_var_keywords
 from .._holds.group import HoldGroup
-from .._holds.key import KeyHold
 from .._holds.on_lost import ThreadCallback
 from .._holds.operation import Taskless
-from .._holds.owners import Caller, Mode, calling_thread
-from .._options import DEFAULT_TTL, LockOptions
+from .._holds.owners import Caller, calling_thread
+from .._options import DEFAULT_TTL, LockOptions, reentrant_options, reentrant_wait
 from .._portal.call import call
 from .._portal.exit import release_at_exit
+from .._primitives.all_of.primitive import AllOf
+from .._primitives.read_write.primitive import Read, Write
+from .._primitives.reentrant import ReentrantPrimitive, display_names
 from ..exceptions import LockLostError
 from .hold import Hold
 
@@ -32,8 +34,11 @@ if TYPE_CHECKING:
 OnLost: TypeAlias = Callable[[Hold, LockLostError], object] | None
 
 
-class Reentrant(ReentrantBase[Hold], SharedByThreads[HoldGroup, Hold]):
+class Reentrant(SharedByThreads[HoldGroup, Hold]):
     """The base class of `RLock` and `MultiLock`, and the type of each side of a `ReadWriteLock`."""
+
+    names: tuple[str, ...] = ()
+    __reduce_ex__ = holding.refuse_copy
 
     def __init__(
         self,
@@ -41,10 +46,16 @@ class Reentrant(ReentrantBase[Hold], SharedByThreads[HoldGroup, Hold]):
         names: Sequence[str | bytes],
         options: LockOptions,
         on_lost: OnLost,
-        mode: Mode,
+        primitive: type[ReentrantPrimitive],
     ) -> None:
-        super().__init__(redis, names, options, on_lost, mode)
-        self._arl_on_lost = on_lost
+        _arguments.check_on_lost(on_lost, threaded=True)
+        super().__init__(redis, options, HoldTable())
+        self.name, self.names = display_names(redis, names)
+        primitive.check_supported(redis, self.name)
+        self._arl_given_names, self._arl_primitive_class, self._arl_on_lost = names, primitive, on_lost
+
+    def __repr__(self) -> str:
+        return f"<{self._arl_primitive_class.label or type(self).__name__} name={self.name!r}>"
 
     def acquire(self, blocking: bool | None = None, blocking_timeout: Seconds | None = None) -> Hold | None:
         """Acquire the lock, or re-enter it if the current thread already holds it.
@@ -68,7 +79,7 @@ class Reentrant(ReentrantBase[Hold], SharedByThreads[HoldGroup, Hold]):
             ValueError: `blocking_timeout` is negative.
             RedisError: The server returned an error, or was unavailable until the wait ended.
         """
-        return self._arl_guarded_acquire(self._arl_wait(blocking, blocking_timeout))
+        return self._arl_guarded_acquire(reentrant_wait(self._arl_options, blocking, blocking_timeout))
 
     def locked(self) -> bool:
         """Check on the server whether the lock is held, by any process.
@@ -80,10 +91,7 @@ class Reentrant(ReentrantBase[Hold], SharedByThreads[HoldGroup, Hold]):
         Raises:
             RedisError: The server is unavailable or returned an error.
         """
-        return run_inline(self._arl_is_held(THREAD_RUNNER))
-
-    def _arl_needs_task(self) -> bool:
-        return self._arl_mode != "exclusive" or len(self._arl_given_names) > 1
+        return run_inline(self._arl_primitive().is_taken(THREAD_RUNNER))
 
     def _arl_end_acquisition(self, progress: Progress[HoldGroup, Hold], scope: Scope | None = None) -> None:
         """Select and release in one call of the I/O thread. Otherwise this is `release_hold`."""
@@ -110,11 +118,19 @@ class Reentrant(ReentrantBase[Hold], SharedByThreads[HoldGroup, Hold]):
                 raise  # it may come from a signal handler
             holding.handle_exit_error(progress.entry.hold, self._arl_options, error, raised)
 
-    def _arl_key_acquired(self, hold: KeyHold) -> None:
-        release_at_exit(hold)
-        # The Hold may outlive its thread. A later thread with the same ID must not be taken to wait for itself.
-        if not hold.in_block and hold.thread != threading.main_thread().ident:
-            hold.disown()
+    def _arl_new_entry(
+        self, hold: HoldGroup, caller: Caller, scope: Scope, in_block: bool
+    ) -> Entry[HoldGroup, Hold]:
+        """This runs on the I/O thread, where no signal interrupts."""
+        for key in hold.new_keys():
+            release_at_exit(key)
+            # The Hold may outlive its thread. A later thread with the same ID must not be taken to wait for itself.
+            if not in_block and key.thread != threading.main_thread().ident:
+                key.disown()
+        return super()._arl_new_entry(hold, caller, scope, in_block)
+
+    def _arl_primitive(self) -> ReentrantPrimitive:
+        return self._arl_primitive_class(self.redis, self.name, self._arl_given_names, self._arl_options)
 
     def _arl_new_handle(self, hold: HoldGroup) -> Hold:
         handle = Hold(hold, self._arl_options)
@@ -123,7 +139,7 @@ class Reentrant(ReentrantBase[Hold], SharedByThreads[HoldGroup, Hold]):
         return handle
 
 
-class RLock(Reentrant, RLockKind):
+class RLock(Reentrant):
     """A reentrant distributed lock: the thread that holds it can acquire it again without a round trip.
 
     Use it as a context manager::
@@ -165,6 +181,7 @@ class RLock(Reentrant, RLockKind):
     """
 
     __module__ = "aioredlock_c.sync"
+    _arl_counterpart = reentrant.RLock
 
     @hide_var_keywords
     def __init__(
@@ -183,10 +200,10 @@ class RLock(Reentrant, RLockKind):
         options = reentrant_options(
             self, unknown, blocking, lease, blocking_timeout, raise_on_release_error, yield_to_pollers
         )
-        super().__init__(redis, [_arguments.lock_name(name)], options, on_lost, "exclusive")
+        super().__init__(redis, [_arguments.lock_name(name)], options, on_lost, AllOf)
 
 
-class MultiLock(Reentrant, MultiLockKind):
+class MultiLock(Reentrant):
     """A reentrant distributed lock on several keys, which acquires all of them or none.
 
     Use it as a context manager::
@@ -228,6 +245,7 @@ class MultiLock(Reentrant, MultiLockKind):
     """
 
     __module__ = "aioredlock_c.sync"
+    _arl_counterpart = reentrant.MultiLock
 
     @hide_var_keywords
     def __init__(
@@ -246,10 +264,10 @@ class MultiLock(Reentrant, MultiLockKind):
         options = reentrant_options(
             self, unknown, blocking, lease, blocking_timeout, raise_on_release_error, yield_to_pollers
         )
-        super().__init__(redis, _arguments.lock_names(names), options, on_lost, "exclusive")
+        super().__init__(redis, _arguments.lock_names(names), options, on_lost, AllOf)
 
 
-class ReadWriteLock(ReadWriteKind):
+class ReadWriteLock:
     """A distributed read-write lock, which admits any number of readers or one writer.
 
     Its attributes `read` and `write` are reentrant locks and context managers::
@@ -295,6 +313,7 @@ class ReadWriteLock(ReadWriteKind):
     """
 
     __module__ = "aioredlock_c.sync"
+    _arl_counterpart = reentrant.ReadWriteLock
 
     @hide_var_keywords
     def __init__(
@@ -314,8 +333,8 @@ class ReadWriteLock(ReadWriteKind):
             self, unknown, blocking, lease, blocking_timeout, raise_on_release_error, yield_to_pollers
         )
         names = [_arguments.lock_name(name)]
-        self.read = Reentrant(redis, names, options, on_lost, "read")
-        self.write = Reentrant(redis, names, options, on_lost, "write")
+        self.read = Reentrant(redis, names, options, on_lost, Read)
+        self.write = Reentrant(redis, names, options, on_lost, Write)
         self.read._arl_part_of = self.write._arl_part_of = type(self)
         self.redis, self.name = redis, self.write.name
 

@@ -6,9 +6,8 @@ import math
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, SupportsIndex
 
-from .. import _arguments
-from .._api.hold_table import Entry
-from .._api.semaphore_base import SemaphoreBase
+from .. import _arguments, semaphore
+from .._api.hold_table import Entry, PermitTable
 from .._api.sync_base import THREAD_RUNNER, run_inline
 from .._api.sync_shared import Progress, SharedByThreads
 from .._arguments import Seconds
@@ -21,8 +20,10 @@ from .._holds.owners import Caller, calling_thread
 from .._options import WaitPolicy, lock_options
 from .._portal.call import Call, call
 from .._portal.thread import io_thread
+from .._primitives.base import Primitive
 from .._primitives.semaphore.any_of import AnyOf
-from .._primitives.semaphore.permits import MAX_WITHOUT_BOARD
+from .._primitives.semaphore.permits import MAX_WITHOUT_BOARD, Cursor
+from .._primitives.semaphore.primitive import AnyPermit
 from ..exceptions import LockLostError
 from .lock import Lock
 
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from typing_extensions import Never
 
 
-class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
+class Semaphore(SharedByThreads[KeyHold, Lock]):
     """A distributed semaphore on Redis or Valkey, modelled on `threading.BoundedSemaphore`.
 
     It limits concurrency across processes; it is not a rate limiter. Create it once, share it between threads, and use
@@ -80,6 +81,9 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
     """
 
     __module__ = "aioredlock_c.sync"
+    _arl_counterpart = semaphore.Semaphore
+    limit = 0
+    _arl_table: PermitTable[Lock]
 
     @hide_var_keywords
     def __init__(
@@ -111,8 +115,13 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
             lease=lease,
             yield_to_pollers=False,
         )
-        super().__init__(redis, name, limit, options)
-        self._arl_on_lost = on_lost
+        self.limit = _arguments.permit_count(limit)
+        self.name = _arguments.semaphore_name(name, self.limit)
+        super().__init__(redis, options, PermitTable())
+        self._arl_on_lost, self._arl_cursor = on_lost, Cursor()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} name={self.name!r} limit={self.limit}>"
 
     def acquire(
         self,
@@ -160,11 +169,12 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
         Raises:
             RedisError: The server is unavailable or returned an error.
         """
-        return run_inline(self._arl_all_taken(THREAD_RUNNER))
+        return run_inline(self._arl_primitive().all_taken(self._arl_table.held_names(), THREAD_RUNNER))
 
     def _arl_take(
         self,
         progress: Progress[KeyHold, Lock],
+        primitive: Primitive[KeyHold],
         server_keys: Sequence[str],
         caller: Caller,
         wait: WaitPolicy,
@@ -179,8 +189,9 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
             and table.admits_callers()
             and io_thread().admits_caller()
         ):
-            return super()._arl_take(progress, server_keys, caller, wait, scope, in_block)
-        search = progress.search = AnyOf(self._arl_permits(server_keys[0]), self._arl_cursor, None, wait)
+            return super()._arl_take(progress, primitive, server_keys, caller, wait, scope, in_block)
+        permits = self._arl_primitive().permits(server_keys[0])
+        search = progress.search = AnyOf(permits, self._arl_cursor, None, wait)
         if (hold := search.try_here()) is None:
             progress.call = Call()
             return progress.call.run(self._arl_keep, progress, search.acquire, caller, scope, in_block)
@@ -219,6 +230,9 @@ class Semaphore(SemaphoreBase[Lock], SharedByThreads[KeyHold, Lock]):
             return self._arl_select(progress, caller, scope)
 
         return call(lambda caller: Taskless(select(caller)), calling_thread())
+
+    def _arl_primitive(self) -> AnyPermit:
+        return AnyPermit(self.redis, self.name, self._arl_options, self.limit, self._arl_cursor)
 
     def _arl_new_handle(self, hold: KeyHold) -> Lock:
         options = self._arl_options

@@ -1,4 +1,4 @@
-"""Acquire one mutex or all of several, reentrantly: the algorithms of RLock and MultiLock."""
+"""Acquire one mutex or all of several, reentrantly: the algorithm of RLock and MultiLock."""
 
 from __future__ import annotations
 
@@ -10,23 +10,42 @@ from ..._holds.inner import InnerHold
 from ..._holds.key import Mutex
 from ..._holds.owners import Caller
 from ..._options import WaitPolicy
+from ..._queries.prefixes import decoded
+from ..reentrant import ReentrantPrimitive
 from ..steps import BusyError, Steps, run_steps
 
 
-async def acquire_one(mutex: Mutex, group: HoldGroup, caller: Caller, wait: WaitPolicy) -> bool:
-    """An `Algorithm`, once `mutex` is bound. A single key needs no `Steps`: the engine handles its whole wait."""
-    hold = caller.holdings.find(mutex, "exclusive")
-    if hold is None:
-        hold = await InnerHold.of(mutex, caller.owner).acquire(wait)
+class AllOf(ReentrantPrimitive):
+    """Exclusive access to every one of `names`."""
+
+    async def take(
+        self, mutexes: Sequence[Mutex], group: HoldGroup, caller: Caller, wait: WaitPolicy
+    ) -> bool:
+        """See `ReentrantPrimitive`. A single key needs no `Steps`: the engine handles its whole wait."""
+        if len(mutexes) > 1:
+            return await _take_all(mutexes, group, caller, wait)
+        (mutex,) = mutexes
+        hold = caller.holdings.find(mutex, "exclusive")
         if hold is None:
-            return False
-        caller.holdings.add(mutex, "exclusive", hold)
-    group.add(hold)
-    return True
+            hold = await InnerHold.of(mutex, caller.owner).acquire(wait)
+            if hold is None:
+                return False
+            caller.holdings.add(mutex, "exclusive", hold)
+        group.add(hold)
+        return True
+
+    def busy_cause(self) -> str:
+        """See `Primitive`."""
+        several = len({decoded(self.client, name) for name in self.names}) > 1
+        return "somebody else has one of its keys" if several else "somebody else has it"
+
+    def needs_task(self) -> bool:
+        """See `Primitive`."""
+        return len(self.names) > 1
 
 
-async def acquire_all(mutexes: Sequence[Mutex], group: HoldGroup, caller: Caller, wait: WaitPolicy) -> bool:
-    """An `Algorithm`, once `mutexes` is bound. Every process waits for keys in the same order, so none deadlocks."""
+async def _take_all(mutexes: Sequence[Mutex], group: HoldGroup, caller: Caller, wait: WaitPolicy) -> bool:
+    """Every process waits for keys in the same order, so none deadlocks."""
     by_key = {mutex.server_key: mutex for mutex in mutexes}
     missing = []
     for _, mutex in sorted(by_key.items()):

@@ -10,7 +10,7 @@ import asyncio
 import functools
 import os
 import weakref
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 from ..._clients.redis_py import pool_or_client
@@ -21,10 +21,13 @@ from ..._holds.inner import InnerHold
 from ..._holds.key import Mutex
 from ..._holds.owners import Caller, Mode
 from ..._keys import READERS, TURN, related_key
-from ..._options import WaitPolicy
+from ..._options import DEFAULT_TTL, WaitPolicy
+from ..._queries.prefixes import query_key
 from ..._queries.queries import PTTL_NO_KEY, run_script, server_key_ttl
+from ..._queries.runner import Runner
 from ..._session.protection import is_protected
 from ..._transport.detect import effective_client, is_cluster
+from ..reentrant import ReentrantPrimitive
 from ..steps import BusyError, RestartError, Steps, run_steps
 from .holds import ReaderHold, RelatedHold, WriterHold
 from .reader_set import ReaderSet
@@ -40,16 +43,6 @@ _reader_sets: weakref.WeakValueDictionary[tuple[int, int, int, str], ReaderSet] 
 )
 
 
-def check_supported(client: Client, name: str) -> None:
-    """Raise TypeError if a ReadWriteLock cannot use this client, or ValueError if it cannot have this name."""
-    if is_protected(client):
-        raise TypeError(
-            f"lock {name!r}: protect_locks() cannot protect a ReadWriteLock, whose set of readers may be lost in a "
-            "failover. Use Lock or RLock, or an unprotected client with another connection pool"
-        )
-    _key_for(client, name, READERS)
-
-
 def _key_for(client: Client, name: str, role: str) -> str:
     """Return one of a ReadWriteLock's keys. Raises ValueError if a cluster has no such key in the name's slot."""
     key = related_key(name, role, is_cluster(effective_client(client)))
@@ -61,8 +54,69 @@ def _key_for(client: Client, name: str, role: str) -> str:
     return key
 
 
-async def has_readers(client: Client, server_key: str) -> bool:
-    """Ask the server whether a lock has a reader. The set also has crashed ones, whose keys have expired."""
+class _Side(ReentrantPrimitive):
+    @staticmethod
+    def check_supported(client: Client, name: str) -> None:
+        """See `ReentrantPrimitive`."""
+        if is_protected(client):
+            raise TypeError(
+                f"lock {name!r}: protect_locks() cannot protect a ReadWriteLock, whose set of readers may be lost in a "
+                "failover. Use Lock or RLock, or an unprotected client with another connection pool"
+            )
+        _key_for(client, name, READERS)
+
+    def _lock(self, writer: Mutex) -> _ReadWrite:
+        self.check_supported(writer.client, writer.name)  # protect_locks() may have followed the constructor
+        return _ReadWrite(writer, self.options.timeout or DEFAULT_TTL)
+
+
+class Read(_Side):
+    """The shared side."""
+
+    label = "ReadWriteLock.read"
+
+    async def take(
+        self, mutexes: Sequence[Mutex], group: HoldGroup, caller: Caller, wait: WaitPolicy
+    ) -> bool:
+        """See `ReentrantPrimitive`."""
+        lock = self._lock(mutexes[0])
+        return await lock.take("read", functools.partial(lock.read, caller), group, caller, wait)
+
+    async def is_taken(self, runner: Runner) -> bool:
+        """See `ReentrantPrimitive`."""
+        server_key = await query_key(self.client, self.names[0], runner)
+        return await runner.on_loop(functools.partial(_has_readers, self.client, server_key))
+
+    def busy_cause(self) -> str:
+        """See `Primitive`."""
+        return "a writer has it or is waiting for it"
+
+
+class Write(_Side):
+    """The exclusive side."""
+
+    label = "ReadWriteLock.write"
+
+    async def take(
+        self, mutexes: Sequence[Mutex], group: HoldGroup, caller: Caller, wait: WaitPolicy
+    ) -> bool:
+        """See `ReentrantPrimitive`. Raises RuntimeError if the caller holds only the read side."""
+        (writer,) = mutexes
+        lock, read = self._lock(writer), caller.holdings.find(writer, "read")
+        if read and not caller.holdings.find(writer, "write") and not read.is_suspended():
+            raise RuntimeError(
+                f"lock {writer.name!r}: cannot upgrade a read lock to a write lock, because that would "
+                "deadlock. Release the read lock first, or take the write lock from the start"
+            )
+        return await lock.take("write", functools.partial(lock.write, read), group, caller, wait)
+
+    def busy_cause(self) -> str:
+        """See `Primitive`."""
+        return "a reader or another writer has it"
+
+
+async def _has_readers(client: Client, server_key: str) -> bool:
+    """The set also has crashed readers, whose keys have expired."""
     readers_key = _key_for(client, server_key, READERS)
     for reader in await run_script(client, LIST_READERS, [server_key, readers_key], []):
         if await server_key_ttl(client, f"{readers_key}:{reader}") != PTTL_NO_KEY:
@@ -70,8 +124,8 @@ async def has_readers(client: Client, server_key: str) -> bool:
     return False
 
 
-class ReadWrite:
-    """Both sides of one lock. `acquire_read` and `acquire_write` are each an `Algorithm`.
+class _ReadWrite:
+    """The steps of both sides.
 
     Args:
         writer: The key that has the lock's name.
@@ -79,25 +133,10 @@ class ReadWrite:
     """
 
     def __init__(self, writer: Mutex, lease: float) -> None:
-        check_supported(writer.client, writer.name)  # protect_locks() may have followed the constructor
         self._writer, self._lease = writer, lease
         self._readers_key = _key_for(writer.client, writer.server_key, READERS)
 
-    async def acquire_read(self, group: HoldGroup, caller: Caller, wait: WaitPolicy) -> bool:
-        """Acquire or re-enter the read side."""
-        return await self._acquire("read", functools.partial(self._read, caller), group, caller, wait)
-
-    async def acquire_write(self, group: HoldGroup, caller: Caller, wait: WaitPolicy) -> bool:
-        """Acquire or re-enter the write side. Raises RuntimeError if the caller holds only the read side."""
-        read = caller.holdings.find(self._writer, "read")
-        if read and not caller.holdings.find(self._writer, "write") and not read.is_suspended():
-            raise RuntimeError(
-                f"lock {self._writer.name!r}: cannot upgrade a read lock to a write lock, because that would "
-                "deadlock. Release the read lock first, or take the write lock from the start"
-            )
-        return await self._acquire("write", functools.partial(self._write, read), group, caller, wait)
-
-    async def _acquire(
+    async def take(
         self,
         mode: Mode,
         algorithm: Callable[[Steps], Awaitable[InnerHold]],
@@ -128,7 +167,7 @@ class ReadWrite:
 
     # ---- writing ----
 
-    async def _write(self, own_read: InnerHold | None, steps: Steps) -> WriterHold:
+    async def write(self, own_read: InnerHold | None, steps: Steps) -> WriterHold:
         if isinstance(own_read, ReaderHold) and own_read.open:
             # A suspended generator has it, and may never end. Meanwhile the turn would keep all other readers out.
             steps.release(
@@ -168,7 +207,7 @@ class ReadWrite:
 
     # ---- reading ----
 
-    async def _read(self, caller: Caller, steps: Steps) -> ReaderHold:
+    async def read(self, caller: Caller, steps: Steps) -> ReaderHold:
         readers = self._reader_set()
         while (own_write := caller.holdings.find(self._writer, "write")) is not None:
             if own_write.remaining() == 0:

@@ -1,22 +1,88 @@
-"""Acquire a permit of a large semaphore, through the event loop's broker."""
+"""Acquire any permit of a semaphore: a small one tries each, and a large one asks the event loop's broker."""
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Collection, Sequence
+
 from ..._clients.errors import cause_of, reword, with_message
+from ..._clients.types import Client
 from ..._compat import clock
+from ..._compat.frames import Scope
 from ..._holds.key import KeyHold
-from ..._options import ONE_ATTEMPT, WaitLimit, WaitPolicy
+from ..._holds.owners import Caller
+from ..._keys import permit_key
+from ..._options import ONE_ATTEMPT, LockOptions, WaitLimit, WaitPolicy
+from ..._queries.prefixes import query_key
+from ..._queries.queries import key_exists
+from ..._queries.runner import Runner
 from ..._session.protection import is_protected
 from ..._session.silence import wait_for_reply
 from ..._session.stats import Tally
+from ...exceptions import LockError, lock_error
+from ..base import Primitive
 from ..deadline import Deadline
+from .any_of import AnyOf
+from .board import Board
 from .broker import BOARD_TICK, Broker, broker_of
 from .hold import PermitHold
-from .permits import Cursor, Permits
+from .permits import MAX_WITHOUT_BOARD, Cursor, Permits
 from .requests import FinishedError, Refusal, Request
 
 
-async def acquire_through_broker(permits: Permits, cursor: Cursor, wait: WaitPolicy) -> KeyHold | None:
+class AnyPermit(Primitive[KeyHold]):
+    """One lock per permit, so every guarantee of a lock holds for each permit."""
+
+    noun = "semaphore"
+
+    def __init__(self, client: Client, name: str, options: LockOptions, limit: int, cursor: Cursor) -> None:
+        super().__init__(client, name, (name,), options)
+        self._limit, self._cursor = limit, cursor
+
+    def permits(self, server_name: str) -> Permits:
+        """Return the semaphore's keys, given its name with the client's key prefix."""
+        return Permits(self.client, self.name, server_name, self._limit, self.options)
+
+    def acquire(
+        self, server_keys: Sequence[str], caller: Caller, wait: WaitPolicy, scope: Scope, in_block: bool
+    ) -> Awaitable[KeyHold | None]:
+        """See `Primitive`."""
+        permits = self.permits(server_keys[0])
+        if self._limit > MAX_WITHOUT_BOARD:
+            return _acquire_through_broker(permits, self._cursor, wait)
+        # Only a task's block is expected to end where it began, so only there can a second wait be a mistake.
+        owner = caller.owner if in_block and not caller.is_thread else None
+        return AnyOf(permits, self._cursor, owner, wait).acquire()
+
+    async def all_taken(self, held_here: Collection[str], runner: Runner) -> bool:
+        """Implement `locked()`. `held_here` are the names of the permits that need no query."""
+        if len(held_here) >= self._limit:
+            return True
+        is_large = self._limit > MAX_WITHOUT_BOARD
+        permits = self.permits(await query_key(self.client, self.name, runner) if is_large else self.name)
+        board = Board(permits)
+        first = await runner.on_loop(board.peek) if board.is_usable() else 1
+        if first is None:
+            return True
+        # A process that does not use the board may hold a permit that is not claimed.
+        for offset in range(permits.count_to_search()):
+            name = permit_key(self.name, (first - 1 + offset) % self._limit + 1)
+            if name not in held_here and not await runner.query(self.client, key_exists(name)):
+                return False
+        return True
+
+    def busy_cause(self) -> str:
+        """See `Primitive`."""
+        if self._limit == 1:
+            return "its only permit is held by somebody else"
+        return f"all {self._limit} permits are held by somebody else"
+
+    def not_held_error(self, *, threaded: bool) -> LockError:
+        """See `Primitive`."""
+        text = "has no permit to release: release each permit once, through the object that acquired it"
+        return lock_error(LockError, self.client, self.name, text, self.noun)
+
+
+async def _acquire_through_broker(permits: Permits, cursor: Cursor, wait: WaitPolicy) -> KeyHold | None:
     """Like `AnyOf.acquire`."""
     deadline, tally = Deadline(wait), Tally(permits.client)
     request = Request(permits, cursor, blocking=wait.limit is not WaitLimit.ONE_ATTEMPT)

@@ -48,9 +48,9 @@ MUTANTS = [
     Mutant(
         "small_semaphore-threads",
         "there is one permit too many",
-        "_api/semaphore_base.py",
-        "server_name, self.limit,",
-        "server_name, self.limit + 1,",
+        "_primitives/semaphore/primitive.py",
+        "server_name, self._limit,",
+        "server_name, self._limit + 1,",
         "test_basics.py::test_admits_exactly_its_limit",
         "did not exclude",
     ),

@@ -186,7 +186,7 @@ def test_the_claim_on_an_offered_permit_is_renewed(run, any_server, key, reports
             api = semaphore(other, key)
             waiter = asyncio.create_task(api.acquire())
             await until_listening(any_server, key)
-            broker = permit_broker.broker_of(api._arl_permits(key))
+            broker = permit_broker.broker_of(api._arl_primitive().permits(key))
             monkeypatch.setattr(permit_broker, "UPDATES_PER_CLAIM", 50)
             broker._renew_at = 0  # a renewal is due while there is nothing to renew
             await aeventually(lambda: broker._renew_at)
@@ -202,7 +202,9 @@ def test_the_claim_on_an_offered_permit_is_renewed(run, any_server, key, reports
 def test_the_permits_of_a_crashed_process_return(run, any_server, key):
     async def main(client):
         api, numbers = semaphore(client, key), range(1, LIMIT + 1)
-        await Board(api._arl_permits(key)).update("crashed", dict.fromkeys(numbers, 0.1), Demand(5, 0, 2))
+        await Board(api._arl_primitive().permits(key)).update(
+            "crashed", dict.fromkeys(numbers, 0.1), Demand(5, 0, 2)
+        )
         for number in numbers:
             await client.set(f"{key}:permit-{number}", "crashed", px=100)
         await release(await fill(api))
@@ -327,7 +329,7 @@ def test_waiters_keep_the_board_while_grants_are_postponed(run, any_server, monk
         with pytest.raises(redis.ResponseError, match=cause):
             await api.acquire(0)
         if waiters:
-            search = permit_broker.broker_of(api._arl_permits("api"))._search
+            search = permit_broker.broker_of(api._arl_primitive().permits("api"))._search
             await aeventually(lambda: not search.attempts and search.shortfall() == 1)
             end_grace_period(server)
             await release(await asyncio.gather(*waiters))
@@ -339,7 +341,7 @@ def test_waiters_keep_the_board_while_grants_are_postponed(run, any_server, monk
 def test_claims_are_renewed_within_a_short_grace():
     client = redis.asyncio.Redis(port=1)
     protect_locks(client, replicas=0, grace=1)
-    assert Board(semaphore(client, "api")._arl_permits("api")).claim_time == 1
+    assert Board(semaphore(client, "api")._arl_primitive().permits("api")).claim_time == 1
 
 
 def test_an_unanswered_attempt_does_not_mean_full(run, any_server, key, monkeypatch):

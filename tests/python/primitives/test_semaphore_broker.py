@@ -26,7 +26,7 @@ async def release(permits):
 
 def waits_in_engine(api):
     """Return how many permits the loop waits for, and how many callers have been told to wait."""
-    broker = permit_broker.broker_of(api._arl_permits(api.name))
+    broker = permit_broker.broker_of(api._arl_primitive().permits(api.name))
     return len(broker._search._waits), len(broker._requests) - len(broker._requests.unanswered())
 
 
