@@ -5,11 +5,11 @@ from __future__ import annotations
 import functools
 import inspect
 import sys
-import weakref
 from collections.abc import Callable
 from types import FunctionType, MethodType
 
 from .._compat.tracing import package_of, without_tracing
+from .._state import PerPool
 from .redis_py import COMMAND_METHODS, LIBRARIES, execute_methods, pool_or_client
 from .types import Client
 
@@ -20,8 +20,8 @@ _NOT_THE_APPLICATION = LIBRARIES | sys.stdlib_module_names
 # By id(). Every query checks its client, so the usual result is cached.
 _library_functions: dict[int, FunctionType] = {}
 
-# Pools with a client that has rewritten a key, by id(). All clients of a pool share one session.
-_rewriting_pools: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
+# Pools with a client that has rewritten a key. All clients of a pool share one session.
+_rewriting_pools: PerPool[bool] = PerPool()
 
 
 def overrides_commands(client: object) -> bool:
@@ -37,8 +37,7 @@ def overrides_commands(client: object) -> bool:
 
 def record_rewrite(client: Client) -> None:
     """Remember that the client has rewritten a key."""
-    pool = pool_or_client(client)
-    _rewriting_pools[id(pool)] = pool
+    _rewriting_pools.set(pool_or_client(client), True)
 
 
 def verbatim_executor(client: Client) -> Callable[..., object]:
@@ -50,7 +49,7 @@ def verbatim_executor(client: Client) -> Callable[..., object]:
         TypeError: the library's own method has been replaced and cannot be reached.
     """
     execute = client.execute_command
-    if id(pool_or_client(client)) not in _rewriting_pools:
+    if not _rewriting_pools.get(pool_or_client(client)):
         return execute
     target = getattr(execute, "__self__", client)  # the client behind a proxy
     for method in execute_methods(type(target)):

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import Protocol, TypeGuard
 
 from .._core import _sessions
+from .._state import PerPool
 
 
 class Token(Protocol):
@@ -31,8 +32,7 @@ class Pool(Protocol):
     re_auth_callback: Callable[[Token], object]
 
 
-# By id(), because nodes can be equal.
-_wrapped_pools: weakref.WeakValueDictionary[int, Pool] = weakref.WeakValueDictionary()
+_wrapped_pools: PerPool[bool] = PerPool()
 _node_subclasses: dict[type, type] = {}
 
 
@@ -43,8 +43,8 @@ def forward_tokens(pool: object) -> None:
     if not hasattr(pool, "__dict__"):
         # A cluster node has __slots__, so only a subclass can override a method.
         pool.__class__ = _node_subclass(type(pool))
-    elif id(pool) not in _wrapped_pools:
-        _wrapped_pools[id(pool)] = pool
+    elif not _wrapped_pools.get(pool):
+        _wrapped_pools.set(pool, True)
         # Weak, because a cycle would keep a dropped pool's sockets open until the next collection.
         reference, override = weakref.ref(pool), vars(pool).get("re_auth_callback")
         pool.re_auth_callback = functools.partial(_forward, reference, override)

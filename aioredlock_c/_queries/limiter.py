@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import weakref
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from typing import TypeVar
 
 from .._clients.errors import is_outage, with_message
 from .._clients.redis_py import max_connections, pool_or_client
 from .._core import _fork_generation
+from .._state import PerLoop, PerPool
 
 T = TypeVar("T")
 
@@ -101,26 +101,18 @@ class ThreadLimiter(_Limiter):
             slot.threads.discard(thread)
 
 
-# By (pool, node, event loop). An entry lives only while calls use it, so it keeps no loop alive.
-_task_limiters: weakref.WeakValueDictionary[tuple[int, object, int], TaskLimiter] = (
-    weakref.WeakValueDictionary()
-)
-# By (pool, node, process). A forked child must not wait for slots that its parent's threads hold.
-_thread_limiters: dict[tuple[int, object, int], ThreadLimiter] = {}
+_task_limiters: PerLoop[TaskLimiter] = PerLoop()
+# By node and fork generation: a child must not wait for slots that its parent's threads hold.
+_thread_limiters: PerPool[dict[tuple[Hashable, int], ThreadLimiter]] = PerPool()
 
 
-def task_limiter(client: object, node: object) -> TaskLimiter:
+def task_limiter(client: object, node: Hashable) -> TaskLimiter:
     """Return the running loop's limiter for the client's pool. On a cluster, `node` identifies the pool."""
-    key = id(pool_or_client(client)), node, id(asyncio.get_running_loop())
-    return _task_limiters.get(key) or _task_limiters.setdefault(key, TaskLimiter(client))
+    return _task_limiters.get(pool_or_client(client), node, lambda: TaskLimiter(client))
 
 
-def thread_limiter(client: object, node: object) -> ThreadLimiter:
+def thread_limiter(client: object, node: Hashable) -> ThreadLimiter:
     """Return this process's limiter for the client's pool. On a cluster, `node` identifies the pool."""
-    pool = pool_or_client(client)
-    key = id(pool), node, _fork_generation()
-    limiter = _thread_limiters.get(key)
-    if limiter is None:
-        weakref.finalize(pool, _thread_limiters.pop, key, None).atexit = False
-        limiter = _thread_limiters.setdefault(key, ThreadLimiter(client))
-    return limiter
+    pool, key = pool_or_client(client), (node, _fork_generation())
+    limiters = _thread_limiters.get(pool) or _thread_limiters.setdefault(pool, {})
+    return limiters.get(key) or limiters.setdefault(key, ThreadLimiter(client))

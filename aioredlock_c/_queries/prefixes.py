@@ -10,7 +10,6 @@ from __future__ import annotations
 import functools
 import inspect
 import time
-import weakref
 from asyncio import sleep  # the application's tests may replace asyncio.sleep
 
 from .._clients.errors import is_query_transient
@@ -21,6 +20,7 @@ from .._compat import event_loop as compat
 from .._compat.cpython import raised_by_signal_handler
 from .._core import _monotonic
 from .._log import log
+from .._state import PerPool
 from .._transport.detect import effective_client, encoding_of
 from .._transport.detect import may_rewrite_keys as may_rewrite_keys
 from .dry_run import DryRun
@@ -31,8 +31,8 @@ FIRST_RETRY_DELAY = 0.05  # seconds after a failure to resolve a key; it doubles
 MAX_RETRY_DELAY = 0.4  # seconds; the limit of that backoff
 MIN_ATTEMPT_TIME = 1.0  # seconds that an attempt gets even if the wait timeout ends sooner
 
-# Pools whose server has replied, by id(). For them, a failed DNS lookup or login is an outage, not a wrong setting.
-_working_pools: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
+# Pools whose server has replied. For them, a failed DNS lookup or login is an outage, not a wrong setting.
+_working_pools: PerPool[bool] = PerPool()
 
 
 async def resolve_key(client: Client, name: str | bytes, timeout: float) -> str:
@@ -114,9 +114,8 @@ class _Backoff:
     def delay_after(self, error: Exception) -> float | None:
         """Return the seconds to sleep before the next attempt, or None to give up."""
         remaining = self.remaining()
-        if remaining <= 0 or not is_query_transient(
-            error, id(pool_or_client(self._client)) in _working_pools
-        ):
+        has_worked = bool(_working_pools.get(pool_or_client(self._client)))
+        if remaining <= 0 or not is_query_transient(error, has_worked):
             return None
         self._failures += 1
         return min(compat.backoff(FIRST_RETRY_DELAY, self._failures - 1, MAX_RETRY_DELAY), remaining)
@@ -132,8 +131,7 @@ def decoded(client: Client, name: str | bytes) -> str:
 
 
 def _resolved(client: Client, name: str | bytes, reply: bytes) -> str:
-    pool = pool_or_client(client)
-    _working_pools[id(pool)] = pool
+    _working_pools.set(pool_or_client(client), True)
     return _checked(client, name, reply)
 
 

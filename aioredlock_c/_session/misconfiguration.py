@@ -6,11 +6,11 @@ Nothing here affects a lock: every error reply is ignored.
 from __future__ import annotations
 
 import itertools
-import weakref
 from collections.abc import Callable
 
 from .._keys import LEGACY_TERM_KEY, TERM_KEY, cluster_term_key, legacy_cluster_term_key, settings_key
 from .._log import log
+from .._state import PerPool
 from .._transport.base import Route
 from .._transport.resp import Link, pipeline
 from .protection import Protection
@@ -26,7 +26,7 @@ local _, online = string.gsub(redis.call('INFO', 'replication'), 'state=online',
 return {theirs or mine, online}
 """
 
-_warned: weakref.WeakKeyDictionary[object, set[str]] = weakref.WeakKeyDictionary()  # the messages, by client
+_warned: PerPool[set[str]] = PerPool()  # the messages
 
 
 def _warn_once(client: object, message: str, *arguments: object) -> None:

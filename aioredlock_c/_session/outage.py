@@ -6,8 +6,6 @@ authentication does not end it. docs/outages.rst has the rules.
 
 from __future__ import annotations
 
-import weakref
-
 from .._clients.errors import (
     CLOSED,
     NO_REPLY,
@@ -22,6 +20,7 @@ from .._compat import clock
 from .._compat.event_loop import backoff, jitter
 from .._core import Session
 from .._log import log, printable
+from .._state import PerPool
 from .._transport.base import Route
 
 LOG_THRESHOLD = 1.0  # seconds; a shorter outage is not logged
@@ -34,7 +33,7 @@ _SCRIPT_ADVICE = (
 _CLUSTER_ADVICE = " (this server is part of a cluster: use a RedisCluster client)"
 
 # A server has answered lock commands of these clients, so their errors are not configuration mistakes.
-_proven_clients: weakref.WeakSet[object] = weakref.WeakSet()
+_proven_clients: PerPool[bool] = PerPool()
 
 
 class Outage:
@@ -59,7 +58,8 @@ class Outage:
         """Record a failed connection attempt, and return the backoff in seconds."""
         session, route = self._session, self._route
         self._record(error, "could not connect to the lock server", started_at)
-        self._is_permanent = is_permanent(error, route.client_of(session.pool()) in _proven_clients)
+        has_worked = bool(_proven_clients.get(route.client_of(session.pool())))
+        self._is_permanent = is_permanent(error, has_worked)
         session._unreachable(permanent=self._is_permanent, elapsed=clock.monotonic() - started_at)
         route.has_failed(session)
         # Leave time for several attempts before a lease expires.
@@ -115,7 +115,7 @@ class Outage:
         self.error = None  # a later outage must not raise this one's error
         client = self._route.client_of(self._session.pool())
         if client is not None:
-            _proven_clients.add(client)
+            _proven_clients.set(client, True)
 
     def error_of(self, subject: str, cause: Cause, refusal: str | Exception | None) -> Exception:
         """Return the exception for a failed lock operation, from the client's own library.

@@ -20,6 +20,7 @@ from .._clients.redact import hidden
 from .._clients.redis_py import library_of, settings_of, text_of
 from .._keys import scratch_key
 from .._log import log
+from .._state import PerPool
 from .._transport.base import Route
 from .._transport.resp import ErrorReply, Link, pipeline
 
@@ -31,7 +32,7 @@ _REMEDY = (
     "To translate the addresses of Sentinel, override Sentinel.discover_master"
 )
 
-_proven_pools: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()  # by id()
+_proven_pools: PerPool[bool] = PerPool()
 
 
 class Proof:
@@ -44,7 +45,7 @@ class Proof:
 
     def __init__(self, route: Route, pool: object) -> None:
         self._route, self._pool = route, weakref.ref(pool)
-        is_needed = id(pool) not in _proven_pools and route.is_customized()
+        is_needed = not _proven_pools.get(pool) and route.is_customized()
         # That of the first caller, because overrides may read context variables. None if there is nothing to prove.
         self._context = contextvars.copy_context() if is_needed else None
 
@@ -95,7 +96,7 @@ class Proof:
     def _finish(self) -> None:
         self._context = None
         if (pool := self._pool()) is not None:
-            _proven_pools[id(pool)] = pool
+            _proven_pools.set(pool, True)
 
     async def _set(self, context: contextvars.Context, link: Link, key: str, *options: str) -> object:
         """Send SET as the client. Return the reply, or the exception for the caller."""

@@ -12,6 +12,7 @@ from typing import Literal, TypedDict, cast
 from .._clients.redis_py import pool_or_client
 from .._compat.event_loop import running_loop
 from .._core import Session, _fork_generation, _sessions
+from .._state import PerPool
 from .._transport.detect import effective_client, is_blocking, pools_of
 from .protection import is_protected
 
@@ -43,9 +44,7 @@ _GAUGES = ("waiting_now", "queued_now", "held_now")
 
 # The counters of closed sessions and of tallies, by pool and then by loop. The total over all loops has the pool as
 # its second key.
-_closed: weakref.WeakKeyDictionary[object, weakref.WeakKeyDictionary[object, Counter[str]]] = (
-    weakref.WeakKeyDictionary()
-)
+_closed: PerPool[weakref.WeakKeyDictionary[object, Counter[str]]] = PerPool()
 _remembered: weakref.WeakSet[Session] = weakref.WeakSet()
 _tallies: set[weakref.ref[Tally]] = set()  # those that wait or hold
 _mutexes: dict[int, threading.RLock] = {}  # by fork generation: a child may inherit a locked mutex
@@ -68,10 +67,10 @@ class _Stats(dict[str, int]):
 
 
 def _closed_counts(pool: object, scope: object) -> Counter[str]:
-    try:
-        return _closed[pool][scope]
-    except KeyError:
-        return _closed.setdefault(pool, weakref.WeakKeyDictionary()).setdefault(scope, Counter())
+    if (by_scope := _closed.get(pool)) is None:
+        by_scope = _closed.setdefault(pool, weakref.WeakKeyDictionary())
+    counts = by_scope.get(scope)
+    return by_scope.setdefault(scope, Counter()) if counts is None else counts
 
 
 def _session_counts(session: Session) -> dict[str, int]:

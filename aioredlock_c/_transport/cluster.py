@@ -19,6 +19,7 @@ from .._clients.overrides import is_customized, verbatim_executor
 from .._clients.redis_py import Pool, retry_budget, retry_count
 from .._compat.event_loop import timeout
 from .._core import Session
+from .._state import PerPool
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
 from .resp import Link, pipeline, split
 
@@ -62,7 +63,7 @@ class Node:
                 await cluster_client.load_slots(client)
                 if is_reconnect:
                     await cluster_client.refresh_slots_if_stale(client, self.address)
-                    _moved_slots.pop(client, None)
+                    _moved_slots.set(client, {})
             if not self._located or self.address not in map(node_address, client.get_primaries()):
                 self.address = address_of(client, self.name)
             self._located = True
@@ -159,9 +160,9 @@ class NodeRoute(DirectRoute):
         return cluster_client.token_receivers(self._live_node().live_client())
 
 
-_nodes: weakref.WeakKeyDictionary[ClusterClient, list[Node]] = weakref.WeakKeyDictionary()
+_nodes: PerPool[list[Node]] = PerPool()
 # Redirects that lock connections have received, and that the client's slot map may still lack.
-_moved_slots: weakref.WeakKeyDictionary[ClusterClient, dict[int, Address]] = weakref.WeakKeyDictionary()
+_moved_slots: PerPool[dict[int, Address]] = PerPool()
 
 
 def node_of(client: ClusterClient, name: str, redirect: str | None) -> Node:
@@ -179,13 +180,13 @@ def node_of(client: ClusterClient, name: str, redirect: str | None) -> Node:
 def known_node(client: ClusterClient, name: str) -> Node | None:
     """Like `node_of`, for any thread: it returns None if no lock has used that node yet."""
     slot = cluster_client.slot_of(client, name)
-    address = _moved_slots.get(client, {}).get(slot) or cluster_client.known_primary(client, slot)
+    address = _moved_to(client, slot) or cluster_client.known_primary(client, slot)
     return _reuse_node(client, address, name)
 
 
 def _reuse_node(client: ClusterClient, address: Address | None, name: str) -> Node | None:
     """Return the existing node at an address, and record `name` as a key that it serves."""
-    for node in _nodes.get(client, ()):
+    for node in _nodes.get(client) or ():
         if node.address == address:
             node.name = name
             return node
@@ -194,13 +195,18 @@ def _reuse_node(client: ClusterClient, address: Address | None, name: str) -> No
 
 def nodes_of(client: ClusterClient) -> list[Node]:
     """Return the nodes that the client's locks have used."""
-    return list(_nodes.get(client, ()))
+    return list(_nodes.get(client) or ())
 
 
 def address_of(client: ClusterClient, name: str | bytes) -> Address:
     """Return the last known address of a key's primary, without I/O."""
     slot = cluster_client.slot_of(client, name)
-    return _moved_slots.get(client, {}).get(slot) or cluster_client.primary_of(client, slot)
+    return _moved_to(client, slot) or cluster_client.primary_of(client, slot)
+
+
+def _moved_to(client: ClusterClient, slot: int) -> Address | None:
+    moved = _moved_slots.get(client)
+    return None if moved is None else moved.get(slot)
 
 
 def _parse_redirect(client: ClusterClient, redirect: str, sender: Address) -> tuple[int, Address]:

@@ -197,7 +197,7 @@ FLOORS = [
     {"_transport"},
     {"_clients", "_events", "_options"},
     {"_arguments"},
-    {"exceptions", "_keys", "_log", "owner"},
+    {"exceptions", "_keys", "_log", "_state", "owner"},
     {"_background"},
     {"_process"},
     {"_compat"},

@@ -6,16 +6,13 @@ writer's key. A writer holds that key before it reads the set, and waits for the
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import os
-import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 from ..._clients.redis_py import pool_or_client
 from ..._clients.types import Client
-from ..._core import _fork_generation
 from ..._holds.group import HoldGroup
 from ..._holds.inner import InnerHold
 from ..._holds.key import Mutex
@@ -26,6 +23,7 @@ from ..._queries.prefixes import query_key
 from ..._queries.queries import PTTL_NO_KEY, run_script, server_key_ttl
 from ..._queries.runner import Runner
 from ..._session.protection import is_protected
+from ..._state import PerLoop
 from ..._transport.detect import effective_client, is_cluster
 from ..reentrant import ReentrantPrimitive
 from ..steps import BusyError, RestartError, Steps, run_steps
@@ -37,10 +35,7 @@ HoldT = TypeVar("HoldT", bound=RelatedHold)
 
 READER_ID_BYTES = 16  # random and never reused, so a command that arrives late is harmless
 
-# What the readers of a loop share, for as long as there are any. By process, loop, pool and key.
-_reader_sets: weakref.WeakValueDictionary[tuple[int, int, int, str], ReaderSet] = (
-    weakref.WeakValueDictionary()
-)
+_reader_sets: PerLoop[ReaderSet] = PerLoop()
 
 
 def _key_for(client: Client, name: str, role: str) -> str:
@@ -261,7 +256,6 @@ class _ReadWrite:
 
     def _reader_set(self) -> ReaderSet:
         client, key = effective_client(self._writer.client), self._writer.server_key
-        identity = _fork_generation(), id(asyncio.get_running_loop()), id(pool_or_client(client)), key
-        return _reader_sets.get(identity) or _reader_sets.setdefault(
-            identity, ReaderSet(client, key, self._readers_key)
+        return _reader_sets.get(
+            pool_or_client(client), key, lambda: ReaderSet(client, key, self._readers_key)
         )

@@ -6,7 +6,6 @@ It only advises which permit to try. A wrong, late or deleted board costs time, 
 from __future__ import annotations
 
 import math
-import weakref
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
@@ -20,6 +19,7 @@ from ..._queries.queries import run_script
 from ..._session.protection import protection_of
 from ..._session.scripts import run_on_client
 from ..._session.session import Session, session_of
+from ..._state import PerPool
 from ..._transport.detect import effective_client, is_cluster, pool_for
 from ..._transport.relay import Relay
 from .permits import MAX_WITHOUT_BOARD, Permits
@@ -33,9 +33,9 @@ SUSPENSION = 2.0  # seconds without a board after its script has failed
 FREE = 0.0
 UNKNOWN = -1.0  # it was in use when we last tried, so the board offers it last
 
-# By pool and bell key: until when a board is not used, by clock.monotonic().
-_suspended: weakref.WeakKeyDictionary[object, dict[str, float]] = weakref.WeakKeyDictionary()
-_warned_pools: weakref.WeakSet[object] = weakref.WeakSet()
+# By bell key: until when a board is not used, by clock.monotonic().
+_suspended: PerPool[dict[str, float]] = PerPool()
+_warned_pools: PerPool[bool] = PerPool()
 
 
 @dataclass
@@ -147,8 +147,8 @@ class Board:
     def suspend(self) -> None:
         """Make the semaphore work without this board for a while, through any client of the same pool."""
         pool, now = pool_or_client(self.permits.client), clock.monotonic()
-        others = {key: until for key, until in _suspended.get(pool, {}).items() if until > now}
-        _suspended[pool] = others | {self.bell_key: now + SUSPENSION}
+        others = {key: until for key, until in (_suspended.get(pool) or {}).items() if until > now}
+        _suspended.set(pool, others | {self.bell_key: now + SUSPENSION})
 
     def is_usable(self) -> bool:
         """Tell whether the board exists and is not suspended."""
@@ -159,8 +159,8 @@ class Board:
 
     def warn(self, error: Exception) -> None:
         """Log that the script fails, once for each pool."""
-        if (pool := pool_or_client(self.permits.client)) not in _warned_pools:
-            _warned_pools.add(pool)
+        if not _warned_pools.get(pool := pool_or_client(self.permits.client)):
+            _warned_pools.set(pool, True)
             log.warning(
                 "semaphore %r tries its %d permits one by one, which is slower, because its script failed. "
                 "Check the ACL permissions. The error: %s",

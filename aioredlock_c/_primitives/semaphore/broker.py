@@ -6,8 +6,6 @@ import asyncio
 import contextlib
 import math
 import os
-import weakref
-from collections.abc import Hashable
 
 from ..._clients.errors import cause_of, is_transient
 from ..._clients.redis_py import closed_error, pool_or_client
@@ -19,6 +17,7 @@ from ..._holds.key import KeyHold, Mutex
 from ..._options import lock_options
 from ..._session.session import Session
 from ..._session.silence import wait_for_reply
+from ..._state import PerLoop
 from ..._transport.detect import effective_client
 from .board import MAX_CLAIM, Board, Demand
 from .claims import Claims
@@ -37,14 +36,14 @@ MAX_OFFERS = 2000  # that one script is asked for
 # Where the server has no queue, the engine polls for the bell. That only serves to detect outages.
 _BELL_OPTIONS = lock_options(sleep=1.0, yield_to_pollers=False)
 
-_brokers: weakref.WeakValueDictionary[Hashable, Broker] = weakref.WeakValueDictionary()
+_brokers: PerLoop[Broker] = PerLoop()
 
 
 def broker_of(permits: Permits) -> Broker:
     """Return the running loop's broker. Semaphore objects share it if they have the same pool, keys and limit."""
-    loop, pool = asyncio.get_running_loop(), pool_or_client(effective_client(permits.client))
-    key = id(loop), _fork_generation(), id(pool), permits.name, permits.server_name, permits.limit
-    return _brokers.get(key) or _brokers.setdefault(key, Broker(Board(permits), pool))
+    pool = pool_or_client(effective_client(permits.client))
+    key = permits.name, permits.server_name, permits.limit
+    return _brokers.get(pool, key, lambda: Broker(Board(permits), pool))
 
 
 class Broker:
@@ -55,7 +54,7 @@ class Broker:
     """
 
     def __init__(self, board: Board, pool: object) -> None:
-        self.board, self._pool = board, pool  # so that the pool's id() is not reused
+        self.board, self._pool = board, pool  # see `PerLoop`
         self._error: Exception | None = None  # of the lock connection, until a script gets a reply
         self._loop, self._generation = asyncio.get_running_loop(), _fork_generation()
         self._id = os.urandom(8).hex()

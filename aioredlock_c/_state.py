@@ -1,0 +1,63 @@
+"""The two containers for state that belongs to the application's objects, which the package must not modify.
+
+Neither takes a mutex, so finalizers may use them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import weakref
+from collections.abc import Callable, Hashable
+from typing import Generic, TypeVar
+
+from ._core import _fork_generation
+
+T = TypeVar("T")
+
+
+class PerPool(Generic[T]):
+    """A value for each connection pool or cluster client, until that is collected. A forked child inherits them.
+
+    Pools are compared by identity, because the nodes of a cluster client can be equal. A value must not refer to its
+    pool, which would then never be collected.
+    """
+
+    def __init__(self) -> None:
+        self._entries: dict[int, tuple[weakref.ref[object], T]] = {}
+
+    def get(self, pool: object) -> T | None:
+        """Return the pool's value, if it has one."""
+        entry = self._entries.get(id(pool))
+        return entry[1] if entry is not None and entry[0]() is pool else None
+
+    def set(self, pool: object, value: T) -> None:
+        """Replace the pool's value."""
+        self._entries[id(pool)] = self._new_entry(pool, value)
+
+    def setdefault(self, pool: object, value: T) -> T:
+        """Return the pool's value, which becomes `value` if it has none. Concurrent callers get the same."""
+        reference, found = self._entries.setdefault(id(pool), self._new_entry(pool, value))
+        if reference() is pool:
+            return found
+        self.set(pool, value)  # the collector clears some references without calling their callbacks
+        return value
+
+    def _new_entry(self, pool: object, value: T) -> tuple[weakref.ref[object], T]:
+        return weakref.ref(pool, functools.partial(self._entries.pop, id(pool))), value
+
+
+class PerLoop(Generic[T]):
+    """The objects that an event loop's callers share for a pool, for as long as anything refers to them.
+
+    A forked child gets new ones. While an object lives, it or its users must keep the loop and the pool alive.
+    """
+
+    def __init__(self) -> None:
+        self._objects: weakref.WeakValueDictionary[Hashable, T] = weakref.WeakValueDictionary()
+
+    def get(self, pool: object, key: Hashable, create: Callable[[], T]) -> T:
+        """Return the running loop's object for a pool and a key, and call `create` if there is none."""
+        identity = _fork_generation(), id(asyncio.get_running_loop()), id(pool), key
+        found = self._objects.get(identity)
+        return self._objects.setdefault(identity, create()) if found is None else found
