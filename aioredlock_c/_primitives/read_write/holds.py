@@ -136,10 +136,10 @@ class ReaderHold(RelatedHold):
     def abandon(self) -> None:
         """See `BaseHold`."""
         super().abandon()
-        self.readers.call_on_loop(self._leave)
+        self.readers.sender.call_soon(self._leave)
 
     def _on_collected(self) -> None:
-        self.readers.call_on_loop(self._leave)
+        self.readers.sender.call_soon(self._leave)
         super()._on_collected()
 
     def _leave(self) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import functools
 import math
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
@@ -14,10 +14,9 @@ from ..._clients.errors import is_transient, with_message
 from ..._clients.redis_py import closed_error
 from ..._clients.types import Client
 from ..._compat import clock
-from ..._compat.event_loop import start_task
-from ..._core import _fork_generation
 from ..._session.session import Session
 from ..._transport.detect import encoding_of
+from ..sender import Sender
 from .scripts import UPDATE_READERS
 from .turnstile import Turnstile
 
@@ -66,22 +65,12 @@ class ReaderSet:
     def __init__(self, client: Client, writer_key: str, readers_key: str) -> None:
         self._client, self._keys = client, (writer_key, readers_key)
         self._subject = f"lock {writer_key!r}"
-        self._loop, self._generation = asyncio.get_running_loop(), _fork_generation()
         self.turns, self.gates = Turnstile(), Turnstile()
         self._queue: list[Request] = []
-        self._sender: asyncio.Task[None] | None = None
+        self.sender = Sender()
         self._members: dict[str, tuple[weakref.ref[Member], float]] = {}  # with their leases in seconds
         self._timer: clock.Timer | None = None
         self._next_check = math.inf
-
-    def call_on_loop(self, callback: Callable[[], object]) -> None:
-        """Schedule a call from any thread or from a finalizer, unless the loop is gone."""
-        if self._is_usable():
-            self._loop.call_soon_threadsafe(callback)
-
-    def _is_usable(self) -> bool:
-        """A forked child must not remove its parent's readers (rule 8)."""
-        return self._generation == _fork_generation() and not self._loop.is_closed()
 
     # ---- requests ----
 
@@ -89,18 +78,16 @@ class ReaderSet:
         """Send a request soon, and return it."""
         if request.verb == "LEAVE":
             self._unwatch(request.reader_id)
-        if not self._is_usable():
+        if not self.sender.is_usable():
             request.finished.set()
             return request
         self._queue.append(request)
-        if self._sender is None:
+        if not self.sender.is_running:
             self._start_sender()
         return request
 
     def _start_sender(self) -> None:
-        self._sender = start_task(self._loop, self._send_queue())
-        self._sender.add_done_callback(self._on_sender_done)
-        self.session.add_cleanup(self._sender)
+        self.sender.start(self._send_queue(), self.session, self._on_sender_done)
 
     async def _send_queue(self) -> None:
         while batch := self._queue[:MAX_BATCH]:
@@ -118,12 +105,11 @@ class ReaderSet:
                 self._finish(request, outcome)
 
     def _on_sender_done(self, sender: asyncio.Task[None]) -> None:
-        self._sender = None
         if sender.cancelled() and self.session._ended:
             queue, self._queue = self._queue, []
             for request in queue:
                 self._finish(request, closed_error(self._client, self._subject))
-        elif self._queue:  # also if the application has cancelled all tasks: its readers are now leaving
+        elif self._queue:
             self._start_sender()
 
     def _finish(self, request: Request, outcome: bool | Exception) -> None:
@@ -135,7 +121,7 @@ class ReaderSet:
             if (member := reference()) is not None:
                 member.evict()
         elif request.verb == "LEAVE" and isinstance(outcome, Exception) and is_transient(outcome):
-            clock.Timer(self._loop, LEAVE_RETRY_DELAY, functools.partial(self._retry, request))
+            clock.Timer(self.sender.loop, LEAVE_RETRY_DELAY, functools.partial(self._retry, request))
 
     def _retry(self, request: Request) -> None:
         if request.attempts < LEAVE_ATTEMPTS and not self.session._ended:
@@ -156,7 +142,7 @@ class ReaderSet:
 
     def _unwatch(self, reader_id: str) -> None:
         self._members.pop(reader_id, None)
-        if not self._members and self._is_usable():
+        if not self._members and self.sender.is_usable():
             self._cancel_check()
 
     def _schedule_check(self, lease: float) -> None:
@@ -164,7 +150,7 @@ class ReaderSet:
         if clock.monotonic() + delay < self._next_check:
             self._cancel_check()
             self._next_check = clock.monotonic() + delay
-            self._timer = clock.Timer(self._loop, delay, self._check_all)
+            self._timer = clock.Timer(self.sender.loop, delay, self._check_all)
 
     def _cancel_check(self) -> None:
         if self._timer is not None:

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import functools
 import math
 import os
 
 from ..._clients.errors import cause_of, is_transient
 from ..._clients.redis_py import closed_error, pool_or_client
 from ..._compat import clock
-from ..._compat.event_loop import running_loop, start_task
-from ..._core import _fork_generation
+from ..._compat.event_loop import running_loop
 from ..._holds.inner import CLEANUP_TIMEOUT, InnerHold
 from ..._holds.key import KeyHold, Mutex
 from ..._options import lock_options
@@ -19,6 +18,7 @@ from ..._session.session import Session
 from ..._session.silence import wait_for_reply
 from ..._state import PerLoop
 from ..._transport.detect import effective_client
+from ..sender import Sender
 from .board import MAX_CLAIM, Board, Demand
 from .claims import Claims
 from .hold import PermitHold
@@ -56,13 +56,12 @@ class Broker:
     def __init__(self, board: Board, pool: object) -> None:
         self.board, self._pool = board, pool  # see `PerLoop`
         self._error: Exception | None = None  # of the lock connection, until a script gets a reply
-        self._loop, self._generation = asyncio.get_running_loop(), _fork_generation()
         self._id = os.urandom(8).hex()
         self._requests, self._claims = Requests(), Claims()
         self._search = Search(board.permits.limit, self._requests, self._claims, self)
         self._sweep: Sweep | None = None
         self._registered = Demand(0, 0, 0)  # what the server has, less the offers since
-        self._sender: asyncio.Task[None] | None = None
+        self._sender = Sender()
         self._flushes: list[asyncio.Event] = []  # callers that wait for the next script
         self._timer: clock.Timer | None = None
         # By clock.monotonic():
@@ -119,18 +118,16 @@ class Broker:
     def withdraw(self, request: Request) -> None:
         """Forget a request."""
         self._requests.discard(request)
-        if self._is_usable():
+        if self._sender.is_usable():
             self.search_changed()
 
     def hold_ends(self, number: int) -> None:
         """See `Reporter`."""
-        if self._is_usable():
-            with contextlib.suppress(RuntimeError):  # the loop has just closed
-                self._loop.call_soon_threadsafe(self.hold_ends_on_loop, number)
+        self._sender.call_soon(functools.partial(self.hold_ends_on_loop, number))
 
     def hold_ends_on_loop(self, number: int) -> None:
         """See `Reporter`."""
-        if running_loop() is not self._loop or not self._is_usable():
+        if running_loop() is not self._sender.loop or not self._sender.is_usable():
             return
         if self._sweep is None:
             self._claims.touch(number)
@@ -143,17 +140,13 @@ class Broker:
 
     async def flush(self) -> None:
         """See `Reporter`."""
-        if self._sender is not None and self.error is None and self._sweep is None:
+        if self._sender.is_running and self.error is None and self._sweep is None:
             self._flushes.append(flushed := asyncio.Event())
             session = self.board.script_session()
             if session is None:
                 await clock.wait(flushed, CLEANUP_TIMEOUT)
             else:
                 await wait_for_reply(flushed, CLEANUP_TIMEOUT, session._silent_for)
-
-    def _is_usable(self) -> bool:
-        """A forked child must not report on its parent's permits."""
-        return self._generation == _fork_generation() and not self._loop.is_closed()
 
     # ---- called by the search and the session ----
 
@@ -190,15 +183,12 @@ class Broker:
         return self._requests.blocking == len(self._requests) and clock.monotonic() < self._retry_at
 
     def _schedule(self) -> None:
-        if self._sender is None and self._needs_update():
-            self._sender = start_task(self._loop, self._send_updates())
-            self._sender.add_done_callback(self._on_sender_done)
-            if self._search.session is not None:
-                self._search.session.add_cleanup(self._sender)
+        if not self._sender.is_running and self._needs_update():
+            self._sender.start(self._send_updates(), self._search.session, self._on_sender_done)
         reports = self.board.exists and (self._claims or self._claims.changed or self._registered.queued)
         active = self._requests or reports
         if active and self._timer is None:
-            self._timer = clock.Timer(self._loop, BOARD_TICK, self._on_tick)
+            self._timer = clock.Timer(self._sender.loop, BOARD_TICK, self._on_tick)
         elif not active and self._timer is not None:
             self._timer.cancel()
             self._timer, self._renew_at = None, math.inf
@@ -227,7 +217,7 @@ class Broker:
 
     def _on_tick(self) -> None:
         self._timer, now = None, clock.monotonic()
-        if not self._is_usable():
+        if not self._sender.is_usable():
             return
         if now >= self._renew_at and self._sweep is None:
             self._renew_at = now + self.board.claim_time / UPDATES_PER_CLAIM
@@ -291,14 +281,14 @@ class Broker:
                 search.forget_misses()
 
     def _on_sender_done(self, sender: asyncio.Task[None]) -> None:
-        self._sender, session = None, self._search.session
+        session = self._search.session
         if not sender.cancelled():
             sender.result()
         elif session is None or session._ended:
             self._fail_as_closed()
             self._drop_reports()
-        self._schedule()  # also if the application has cancelled all tasks: they are now releasing
-        if self._sender is None:
+        self._schedule()
+        if not self._sender.is_running:
             self._end_flushes(len(self._flushes))
 
     def _end_flushes(self, count: int) -> None:

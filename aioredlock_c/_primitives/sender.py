@@ -1,0 +1,55 @@
+"""The task that sends a primitive's scripts for all callers of one event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Coroutine
+
+from .._compat.event_loop import start_task
+from .._core import _fork_generation
+from .._session.session import Session
+
+
+class Sender:
+    """Runs one task at a time, on the loop that has created it."""
+
+    def __init__(self) -> None:
+        self.loop, self._generation = asyncio.get_running_loop(), _fork_generation()
+        self._task: asyncio.Task[None] | None = None
+
+    @property
+    def is_running(self) -> bool:
+        """Whether there is a task whose end has not been handled yet."""
+        return self._task is not None
+
+    def is_usable(self) -> bool:
+        """Tell whether the loop can still send. A forked child must not speak for its parent's holds (rule 8)."""
+        return self._generation == _fork_generation() and not self.loop.is_closed()
+
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        """Schedule a call from any thread or from a finalizer, unless the loop is gone."""
+        if self.is_usable():
+            with contextlib.suppress(RuntimeError):  # the loop has just closed
+                self.loop.call_soon_threadsafe(callback)
+
+    def start(
+        self,
+        send: Coroutine[object, None, None],
+        session: Session | None,
+        on_done: Callable[[asyncio.Task[None]], None],
+    ) -> None:
+        """Run `send`. The session's shutdown waits briefly for it.
+
+        `on_done` must start again if work remains: an application that cancels all tasks cancels this one too, while
+        the others are releasing their locks.
+        """
+
+        def finish(task: asyncio.Task[None]) -> None:
+            self._task = None
+            on_done(task)
+
+        self._task = start_task(self.loop, send)
+        self._task.add_done_callback(finish)
+        if session is not None:
+            session.add_cleanup(self._task)
