@@ -1,4 +1,6 @@
-"""The names of keys on the server. Every release that shares a server must derive the same names.
+"""The names of keys and channels on the server. Every release that shares a server must derive the same names.
+
+The engine derives the queue key and the waiter channel by itself (src/resp/format.c).
 
 A name is a `str`. A binary name is decoded with the client's encoding and "surrogateescape".
 """
@@ -13,11 +15,23 @@ REDISSON_PREFIX = "redisson:"  # as in aioredlock-py
 # The roles of a ReadWriteLock's keys, for `related_key`.
 TURN = "turn"  # the lock that orders its waiters
 READERS = "readers"  # the set of reader IDs; the lock of one reader is "<that key>:<ID>"
-# The roles of a large semaphore's keys, in the order of its scripts' KEYS. "-<limit>" follows each.
-BOARD_ROLES = ("bell", "board", "line", "waiters")
+# The roles of a large semaphore's keys, for `board_role`, in the order of its scripts' KEYS.
+BELL, LINE = "bell", "line"
+BOARD_ROLES = (BELL, "board", LINE, "waiters")
 # Of `protect_locks`, one for each primary. They never get a client's prefix.
 TERM_KEY = b"arl-term:v2"
 LEGACY_TERM_KEY = b"arl-term"  # of version 0.3, whose processes would overwrite any other format
+TERM_KEY_PATTERN = "arl-term*"  # for an ACL
+# Only declared, never written. The suffix spreads them over a proxy's hash ring, on which names that differ only in
+# their last character may be neighbors.
+SAMPLE_KEYS = tuple(f"arl-term:{number}:sample" for number in range(32))
+RELAY_PROBE_KEY = b"redisson::arl-queue:0"  # never written
+
+CHANNEL_PREFIX = "arl:"
+CHANNEL_PATTERN = "arl:*"  # for an ACL, and for PUBSUB
+OWNER_CHANNEL_PATTERN = "arl:??????:*"
+SAMPLE_CHANNELS = tuple(f"arl:{number:x}" for number in range(64))  # no process subscribes to these
+OFFER_PREFIX = "arl-offer:"  # before a process's ID, in the message with which a board offers it a permit
 
 _HASH_TAG = re.compile(r"[^{]*\{[^}]+\}")
 
@@ -58,6 +72,21 @@ def related_key(name: str, role: str, cluster: bool) -> str | None:
     return None if "}" in name else f"{{{name}}}:arl.{role}"
 
 
+def board_role(role: str, limit: int) -> str:
+    """Return the role for `related_key` of one of BOARD_ROLES. Semaphores with different limits share no board."""
+    return f"{role}-{limit}"
+
+
+def check_prefix(name: str | None) -> str:
+    """Return how the temporary keys of the `check` command begin, if it is given the name of a lock or none."""
+    return "arl-check:" if name is None else f"{name}:arl-check:"
+
+
+def slot_probe_key(number: int) -> bytes:
+    """Return an unused key, whose redirect tells the command line which node has its slot."""
+    return b"arl:%d" % number
+
+
 def cluster_term_key(number: int) -> bytes:
     """Return a candidate for the term key of a cluster node. Each node uses the first one that it serves."""
     return b"%s:{%d}" % (TERM_KEY, number)
@@ -77,3 +106,25 @@ def tagged_term_key(name: str) -> bytes:
 def settings_key(term_key: bytes) -> bytes:
     """Return the key with the latest arguments of `protect_locks`. It is in the term key's slot."""
     return term_key + b":settings"
+
+
+# ---- channels ----
+
+
+def waiter_channel(number: int) -> str:
+    """Return the channel on which a connection receives grants and offers."""
+    return f"{CHANNEL_PREFIX}{number:016x}"
+
+
+def owner_channel_prefix(tag: int) -> str:
+    """Return the prefix of the channel that identifies the process whose tokens begin with these 24 bits."""
+    return f"{CHANNEL_PREFIX}{tag:06x}:"
+
+
+# ---- recognizing keys, for the command line ----
+
+LOCK_NAME = re.compile(rf"\A{re.escape(REDISSON_PREFIX)}|{re.escape(PERMIT_INFIX)}[0-9]+\Z")
+PERMIT_KEY = re.compile(rf"(?s)(?P<name>.+){re.escape(PERMIT_INFIX)}(?P<number>[0-9]{{1,30}})")
+_RELATED = r"(?s)(?:(?P<name>.+):arl-|\{(?P<tag>[^}]+)\}:arl\.)"  # the inverse of `related_key`
+READ_WRITE_KEY = re.compile(rf"{_RELATED}(?:{TURN}|{READERS}:(?P<reader>[0-9a-f]{{32}}))")
+BELL_KEY = re.compile(rf"{_RELATED}{BELL}-[0-9]+")  # looks like a lock, but has no holder

@@ -62,9 +62,8 @@ class AtLeast:
             if not marker._arl_hold.acquired:
                 cause = f"another call started less than at_least={self._seconds:g} s ago"
                 raise holding.not_acquired_error(lock._arl_redis, lock._arl_name, self._options, cause)
-            if (
-                not self._options.renewed and deadline.wait.timeout
-            ):  # the wait must not shorten the job's timeout
+            # The wait must not shorten the job's timeout.
+            if not self._options.renewed and deadline.wait.timeout:
                 await redis_py_lock.reacquire(lock, runner)
             holding.ensure_held(lock._arl_hold)
         except BaseException:

@@ -10,7 +10,7 @@ from redis.asyncio import Redis
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS, key_slot
 from redis.exceptions import NoPermissionError, ResponseError
 
-from .._keys import queue_key
+from .._keys import queue_key, slot_probe_key
 from .node import Address, Command, Node, Reply, expect, redirect_in
 from .output import CommandError
 from .urls import describe_error
@@ -118,7 +118,7 @@ class Database:
     async def _locate_unknown_slots(self) -> None:
         """Without CLUSTER SLOTS, learn the owners from the redirections for one key in each slot."""
         probes: dict[int, bytes] = {}
-        keys = (b"arl:%d" % number for number in itertools.count())
+        keys = map(slot_probe_key, itertools.count())
         while len(probes) + len(self._slots) < REDIS_CLUSTER_HASH_SLOTS:
             key = next(keys)
             if (slot := key_slot(key)) not in self._slots:

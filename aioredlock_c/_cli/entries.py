@@ -10,8 +10,14 @@ from enum import Enum, IntEnum
 
 from redis.exceptions import NoPermissionError
 
-from .._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, TURN
-from ..owner import channel_of, owner_in
+from .._keys import (
+    BELL_KEY,
+    LOCK_NAME,
+    OWNER_CHANNEL_PATTERN,
+    READ_WRITE_KEY,
+    owner_channel_prefix,
+)
+from ..owner import owner_in
 from .database import Database
 from .node import expect, is_wrong_type
 from .output import lease_summary
@@ -30,10 +36,6 @@ _OUR_FORMAT = re.compile(
     rb"[0-9a-f]{8}-[0-9a-f]{4}-[48][0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}(:[^:]*:\d+(:\S+)?)?"
 )
 _REDIS_PY_FORMAT = re.compile(rb"[0-9a-f]{12}[14][0-9a-f]{3}[89ab][0-9a-f]{15}")
-_LOCK_NAME = re.compile(rf"\A{re.escape(REDISSON_PREFIX)}|{re.escape(PERMIT_INFIX)}[0-9]+\Z")
-_RELATED = r"(?s)(?:(?P<name>.+):arl-|\{(?P<tag>[^}]+)\}:arl\.)"  # the inverse of `related_key`
-READ_WRITE_KEY = re.compile(rf"{_RELATED}(?:{TURN}|{READERS}:(?P<reader>[0-9a-f]{{32}}))")
-_SEMAPHORE_BELL = re.compile(rf"{_RELATED}bell-[0-9]+")  # looks like a lock, but has no holder
 _NUMBER_OR_PROSE = re.compile(rb"\A-?\d*(\.\d+)?\Z|[\x00- ]")
 
 
@@ -112,7 +114,7 @@ def _kind_of_foreign(entry: Entry) -> Kind:
 
 def _kind_of_ours(entry: Entry, age: int) -> Kind:
     labelled, connected = b":" in entry.value, entry.channel is not None
-    named = bool(_LOCK_NAME.search(entry.name) or READ_WRITE_KEY.fullmatch(entry.name))
+    named = bool(LOCK_NAME.search(entry.name) or READ_WRITE_KEY.fullmatch(entry.name))
     # One random UUID in 2,900 looks recent. A listing can meet millions, so this never reveals a bare UUID.
     recent = -MAX_CLOCK_LEAD <= age <= MAX_RECENT_AGE
     marks = sum((entry.serves_queue, named, labelled, connected, bool(entry.waiting)))
@@ -132,16 +134,16 @@ def _token_age(token: bytes, now: int) -> int:
 
 async def _process_channels(database: Database) -> dict[bytes, bytes]:
     """Return the channels of connected processes by their prefix, or none if they cannot be listed."""
-    reply = await database.seed.attempt("PUBSUB", "CHANNELS", "arl:??????:*")
+    reply = await database.seed.attempt("PUBSUB", "CHANNELS", OWNER_CHANNEL_PATTERN)
     channels = [expect(each, bytes) for each in reply] if isinstance(reply, list) else []
-    return {channel[: len(channel_of(0))]: channel for channel in channels}
+    return {channel[: len(owner_channel_prefix(0))]: channel for channel in channels}
 
 
 async def classify(database: Database, entries: Sequence[Entry]) -> None:
     """Fill in each entry's kind and, where the server provides them, its holder, age and queue length."""
     ours = []
     for entry in entries:
-        if _SEMAPHORE_BELL.fullmatch(entry.name):
+        if BELL_KEY.fullmatch(entry.name):
             entry.kind = Kind.DATA
         elif len(entry.value) <= MAX_TOKEN_BYTES and _OUR_FORMAT.fullmatch(entry.value):
             ours.append(entry)
@@ -161,7 +163,7 @@ async def classify(database: Database, entries: Sequence[Entry]) -> None:
     now = int(expect(clock[0], bytes) if isinstance(clock, list) else time.time())
     for entry in ours:
         age = _token_age(entry.value, now)
-        entry.channel = channels.get(channel_of(int(entry.value[:6], 16)).encode())
+        entry.channel = channels.get(owner_channel_prefix(int(entry.value[:6], 16)).encode())
         entry.kind = _kind_of_ours(entry, age)
         if entry.channel is not None:  # otherwise the token may be from a release without timestamps
             entry.age = max(age, 0)

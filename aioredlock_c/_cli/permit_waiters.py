@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Iterable
 
-from .._keys import PERMIT_INFIX, related_key
+from .._keys import LINE, PERMIT_KEY, board_role, related_key
 from .database import Database
 from .entries import Entry, Kind
-
-PERMIT_KEY = re.compile(rf"(?s)(?P<name>.+){re.escape(PERMIT_INFIX)}(?P<number>[0-9]{{1,30}})")
 
 
 def _possible_limits(held: set[int]) -> set[int]:
@@ -28,7 +25,7 @@ async def count_waiters(database: Database, entries: Iterable[Entry]) -> None:
         database.encode(key): name
         for name, permits in semaphores.items()
         for limit in _possible_limits(set(permits))
-        if (key := related_key(name, f"line-{limit}", database.is_cluster))
+        if (key := related_key(name, board_role(LINE, limit), database.is_cluster))
     }
     lengths = await database.for_each("LLEN", list(names_by_key))
     for name, length in zip(names_by_key.values(), lengths, strict=True):

@@ -9,7 +9,15 @@ from dataclasses import replace
 from redis.exceptions import NoPermissionError, RedisError
 
 from .. import _core
-from .._keys import LEGACY_TERM_KEY, TERM_KEY, cluster_term_key, legacy_cluster_term_key, tagged_term_key
+from .._keys import (
+    LEGACY_TERM_KEY,
+    SAMPLE_KEYS,
+    TERM_KEY,
+    TERM_KEY_PATTERN,
+    cluster_term_key,
+    legacy_cluster_term_key,
+    tagged_term_key,
+)
 from .._session import shards
 from .._session.term_key import CANDIDATE_BATCHES
 from .findings import Finding, Status
@@ -21,7 +29,7 @@ MAX_WAIT_TIMEOUT, WAITS_PER_SOCKET_TIMEOUT = 0.5, 4
 WAIT_SAMPLES = 3  # all must succeed, so that one lucky acknowledgement does not hide a varying lag
 
 _NOT_WORKING = "protect_locks() does not work"
-_ALLOW_KEYS = "allow ~arl-term*"
+_ALLOW_KEYS = f"allow ~{TERM_KEY_PATTERN}"
 
 # Precedes a term's script. That then judges the real key as it does for a lock, but its SET is only checked.
 _WITHOUT_WRITING = """\
@@ -56,7 +64,7 @@ async def try_protection(scratch: Scratch, replicas: int) -> Finding | None:
     if _holds_other_data(term):
         return _foreign_data(scratch, _NOT_WORKING, key)
     if isinstance(term, RedisError):
-        remedy = "allow +wait +info +time ~arl-term*"
+        remedy = f"allow +wait +info +time ~{TERM_KEY_PATTERN}"
         return scratch.problem("protection", Status.WARNING, _NOT_WORKING, term, remedy)
     if problem := await _shards_problem(scratch):
         return problem
@@ -65,8 +73,8 @@ async def try_protection(scratch: Scratch, replicas: int) -> Finding | None:
 
     if is_legacy:
         message = (
-            "this user may access only the key arl-term, and so gets the weaker protection of version 0.3, "
-            "which does not cover replicas that move between primaries"
+            f"this user may access only the key {LEGACY_TERM_KEY.decode()}, and so gets the weaker protection of "
+            "version 0.3, which does not cover replicas that move between primaries"
         )
         return Finding("protection", Status.WARNING, message, _ALLOW_KEYS, replicas=replicas)
     return await _legacy_limitation(scratch, legacy_key, replicas)
@@ -127,9 +135,7 @@ def _foreign_data(scratch: Scratch, effect: str, key: bytes) -> Finding:
 
 async def _shards_problem(scratch: Scratch) -> Finding | None:
     """Like `shards.require_one_shard`."""
-    replies = await scratch.node.attempt_all(
-        [("EVAL", shards.REPLICATION_ID, 1, key) for key in shards.SAMPLE_KEYS]
-    )
+    replies = await scratch.node.attempt_all([("EVAL", shards.REPLICATION_ID, 1, key) for key in SAMPLE_KEYS])
     for reply in replies:
         if isinstance(reply, NoPermissionError):
             if scratch.database.is_cluster:  # a standalone server needs no samples
@@ -158,9 +164,8 @@ async def _replicas_problem(scratch: Scratch, replicas: int, has_term: bool) -> 
         started_ms, confirmed, ended_ms = (expect(each, int) for each in replies)
         if confirmed < replicas:
             reason = f"{confirmed} of {replicas} replicas confirmed a write within {timeout_ms} ms"
-        elif (
-            ended_ms - started_ms > timeout_ms
-        ):  # the server notices a timeout late, so a lock would need luck
+        elif ended_ms - started_ms > timeout_ms:
+            # The server notices a timeout late, so a lock would need luck.
             reason = f"replicas took {ended_ms - started_ms} ms to confirm a write, more than {timeout_ms} ms"
         else:
             continue

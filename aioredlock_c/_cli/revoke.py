@@ -8,6 +8,7 @@ from typing import NamedTuple
 from redis.exceptions import RedisError
 
 from .. import _core
+from .._keys import CHANNEL_PATTERN, SAMPLE_CHANNELS
 from .database import Database
 from .entries import Entry
 from .node import expect, redirect_in
@@ -38,7 +39,7 @@ async def _can_grant(database: Database, entry: Entry) -> bool:
     if not entry.waiting:
         return False
     node = database.node_of(database.encode(entry.name))
-    reply = await node.attempt(_publish_verb(database), "arl:0", "")  # no process has this channel
+    reply = await node.attempt(_publish_verb(database), SAMPLE_CHANNELS[0], "")
     return isinstance(reply, int) or redirect_in(reply) is not None
 
 
@@ -75,7 +76,7 @@ async def notify(database: Database, entry: Entry) -> Notification:
     key = database.encode(entry.name)
     subcommand = "SHARDCHANNELS" if database.is_cluster else "CHANNELS"
     try:
-        channels = expect(await database.node_of(key).attempt("PUBSUB", subcommand, "arl:*"), list)
+        channels = expect(await database.node_of(key).attempt("PUBSUB", subcommand, CHANNEL_PATTERN), list)
         replies = await database.for_each(_publish_verb(database), channels, b"- " + key)
         reached = {channel for channel, reply in zip(channels, replies, strict=True) if expect(reply, int)}
     except RedisError as error:

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 from redis.exceptions import NoPermissionError
 
-from .._keys import READERS, TURN, related_key
+from .._keys import READ_WRITE_KEY, READERS, TURN, related_key
 from .database import Database
-from .entries import MISSING, READ_WRITE_KEY, Entry, Kind, Role, read_entries
+from .entries import MISSING, Entry, Kind, Role, read_entries
 from .node import expect, is_wrong_type
 from .output import CommandError
 

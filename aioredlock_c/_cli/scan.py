@@ -7,12 +7,12 @@ from typing import NamedTuple
 
 from redis.exceptions import RedisError
 
-from .._keys import PERMIT_INFIX, REDISSON_PREFIX
+from .._keys import PERMIT_INFIX, PERMIT_KEY, REDISSON_PREFIX
 from .database import Database
 from .entries import MAX_TOKEN_BYTES, MISSING, Entry, Kind, classify, read_entries
 from .node import Node, expect
 from .output import CommandError
-from .permit_waiters import PERMIT_KEY, count_waiters
+from .permit_waiters import count_waiters
 from .roles import assign_roles
 
 PAGE = 1000  # keys per SCAN; the script occupies the server for a few milliseconds

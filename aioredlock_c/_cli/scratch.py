@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS
 from redis.exceptions import NoPermissionError, RedisError, ResponseError
 
+from .._keys import check_prefix
 from .database import Database
 from .findings import Finding, Status
 from .node import Command, Node, expect, is_not_served, redirect_in
@@ -72,7 +73,7 @@ class Scratch:
 
     def __init__(self, database: Database, node: Node, lock_name: str | None) -> None:
         self.database, self.node, self.lock_name = database, node, lock_name
-        self.name = self.random_name("arl-check:" if lock_name is None else f"{lock_name}:arl-check:")
+        self.name = self.random_name(check_prefix(lock_name))
         self.key = database.encode(self.name)
         self.sample_name = lock_name or self.name
 

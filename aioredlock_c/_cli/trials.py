@@ -12,7 +12,19 @@ from contextlib import suppress
 from redis.exceptions import InvalidResponse, RedisError
 
 from .. import _core
-from .._keys import BOARD_ROLES, READERS, TURN, fence_key, permit_key, queue_key, related_key
+from .._keys import (
+    BOARD_ROLES,
+    CHANNEL_PATTERN,
+    CHANNEL_PREFIX,
+    READERS,
+    SAMPLE_CHANNELS,
+    TURN,
+    board_role,
+    fence_key,
+    permit_key,
+    queue_key,
+    related_key,
+)
 from .._primitives.semaphore.permits import MAX_WITHOUT_BOARD
 from .._session import shards
 from .._session.probe import CAN_QUEUE
@@ -106,7 +118,7 @@ async def queue(scratch: Scratch) -> Finding:
     numsub, publish, subscribe = (
         ("shardnumsub", "spublish", "ssubscribe") if is_cluster else ("numsub", "publish", "subscribe")
     )
-    channel, key = scratch.random_name("arl:"), scratch.database.queue_key(scratch.name)
+    channel, key = scratch.random_name(CHANNEL_PREFIX), scratch.database.queue_key(scratch.name)
     if is_cluster and await _has_unreachable_channels(scratch, key):
         message = f"{effect} (scripts behind this address cannot notify all waiters)"
         return Finding(
@@ -125,7 +137,7 @@ async def queue(scratch: Scratch) -> Finding:
     for reply in reversed(replies):
         if isinstance(reply, RedisError):
             remedy = f"allow +hello +{subscribe} +{publish} +pubsub|{numsub}"
-            remedy += " +lpop +rpush +lrem +lpos +lrange &arl:*"
+            remedy += f" +lpop +rpush +lrem +lpos +lrange &{CHANNEL_PATTERN}"
             if is_cluster:
                 remedy += " ~{NAME*, on Redis 7 or later"
             elif any(map(denies_key, replies[:2])):
@@ -136,7 +148,7 @@ async def queue(scratch: Scratch) -> Finding:
 
 async def _has_unreachable_channels(scratch: Scratch, key: bytes) -> bool:
     """Like `shards.has_unreachable_channels`."""
-    channels = filter(scratch.serves, shards.SAMPLE_CHANNELS)
+    channels = filter(scratch.serves, SAMPLE_CHANNELS)
     channel = await scratch.node.attempt("EVAL", shards.FIRST_UNREACHABLE_CHANNEL, 1, key, *channels)
     if not isinstance(channel, bytes):
         return False
@@ -189,7 +201,7 @@ async def semaphore(scratch: Scratch) -> Finding:
     effect = f"a Semaphore with more than {MAX_WITHOUT_BOARD} permits tries them one by one, which is slower"
     if _has_no_related_keys(scratch):
         return Finding("semaphore", Status.WARNING, effect, _USE_A_HASH_TAG)
-    roles = [f"{role}-{MAX_WITHOUT_BOARD + 1}" for role in BOARD_ROLES]
+    roles = [board_role(role, MAX_WITHOUT_BOARD + 1) for role in BOARD_ROLES]
     _, board, line, waiters = keys = _related_keys(scratch, scratch.name, roles)
     problem = await _script_problem(
         scratch,

@@ -32,9 +32,8 @@ async def _release_unused() -> None:
         for each in threading.enumerate()
         if each.ident not in main and not each.name.startswith("aioredlock_c")
     ]
-    if all(
-        thread.daemon for thread in others
-    ):  # multiprocessing runs the exit handlers before it joins threads
+    # multiprocessing runs the exit handlers before it joins threads.
+    if all(thread.daemon for thread in others):
         if others:
             await sleep(DRAIN_POLL_INTERVAL)  # their next calls reach this thread
         # A lock that a daemon thread got now would stay locked, with its work cut off.

@@ -69,9 +69,8 @@ class Connector:
         """Cancel the pending attempts."""
         for task in self._pending:
             task.cancel()
-            task.add_done_callback(
-                _discard
-            )  # before CPython 3.12, asyncio.wait_for may swallow a cancellation
+            # Before CPython 3.12, asyncio.wait_for may swallow a cancellation.
+            task.add_done_callback(_discard)
         self._pending.clear()
 
     def _adjust(self, start: float) -> float:

@@ -8,7 +8,14 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 
-from .._keys import LEGACY_TERM_KEY, TERM_KEY, cluster_term_key, legacy_cluster_term_key, settings_key
+from .._keys import (
+    LEGACY_TERM_KEY,
+    TERM_KEY,
+    TERM_KEY_PATTERN,
+    cluster_term_key,
+    legacy_cluster_term_key,
+    settings_key,
+)
 from .._log import log
 from .._state import PerPool
 from .._transport.base import Route
@@ -52,8 +59,8 @@ def warn_of_missing_protection(client: object) -> None:
         client,
         "this client's locks are not protected, but other clients of its server use protect_locks(), so a "
         "failover can give a shared lock two holders. Call protect_locks() for each connection pool: every "
-        "master_for() and from_url() creates a new one. If no client is protected any more, delete the keys "
-        "arl-term*",
+        "master_for() and from_url() creates a new one. If no client is protected any more, delete the "
+        f"keys {TERM_KEY_PATTERN}",
     )
 
 
@@ -68,8 +75,8 @@ async def compare_settings(
     if link.term_key == LEGACY_TERM_KEY:
         _warn_once(
             client(),
-            "this user may access only the key arl-term, so protect_locks() does not cover replicas that move "
-            "between primaries. Allow ~arl-term*",
+            f"this user may access only the key {LEGACY_TERM_KEY.decode()}, so protect_locks() does not cover "
+            f"replicas that move between primaries. Allow ~{TERM_KEY_PATTERN}",
         )
         return
     mine = f"replicas={protection.replicas}, grace={float(protection.grace)}"

@@ -9,7 +9,7 @@ import secrets
 from collections.abc import Callable
 
 from .._clients.errors import forbids_scripts
-from .._keys import queue_key, scratch_key
+from .._keys import queue_key, scratch_key, waiter_channel
 from .._log import log, printable
 from .._transport.base import Route
 from .._transport.resp import CAN_RENEW, ErrorReply, Link, pipeline
@@ -142,7 +142,7 @@ def _commands(name: str, channel: int, cluster: bool, queue: bool) -> list[list[
     if not queue:
         return [["EVAL", CAN_RENEW, 1, scratch]]
     keys = scratch, name, queue_key(name, cluster)
-    channel_name = f"arl:{channel:016x}"
+    channel_name = waiter_channel(channel)
     numsub, publish, subscribe = (
         ("SHARDNUMSUB", "SPUBLISH", "SSUBSCRIBE") if cluster else ("NUMSUB", "PUBLISH", "SUBSCRIBE")
     )

@@ -88,9 +88,8 @@ async def renew_while_blocked(session: Session) -> None:
                 # Connect first: a renewal counts as sent once its lease has been taken.
                 link = link or await connector.connect(backoff)
                 await _renew_overdue(session, link)
-                reusable = (
-                    route.address is None
-                )  # with Sentinel, the primary may change before the next renewal
+                # With Sentinel, the primary may change before the next renewal.
+                reusable = route.address is None
             except Exception as error:
                 log.debug("the watchdog thread could not renew leases: %s", route.redact(repr(error)))
                 reusable = False

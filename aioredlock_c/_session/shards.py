@@ -8,13 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from .._keys import SAMPLE_CHANNELS, SAMPLE_KEYS, TERM_KEY_PATTERN
 from .._transport.base import Route
 from .._transport.resp import ErrorReply, Link, pipeline
-
-# No process subscribes to these channels, and the keys are only declared. The suffix spreads the keys over a
-# proxy's hash ring, on which names that differ only in their last character may be neighbors.
-SAMPLE_CHANNELS = tuple(f"arl:{number:x}" for number in range(64))
-SAMPLE_KEYS = tuple(f"arl-term:{number}:sample" for number in range(32))
 
 FIRST_UNREACHABLE_CHANNEL = """\
 for _, channel in ipairs(ARGV) do
@@ -64,7 +60,9 @@ async def require_one_shard(link: Link, route: Route, term_key: bytes) -> None:
     refusal = next((each for each in replies if isinstance(each, ErrorReply) and "NOPERM" in each), None)
     # A standalone server needs no samples, and access to the term key alone is enough there.
     if refusal and await _send(link, route, [("EVAL", IS_IN_CLUSTER_MODE, 1, term_key)]) == [1]:
-        raise route.server_error(f"{refusal} (in cluster mode, protect_locks() needs the keys ~arl-term*)")
+        raise route.server_error(
+            f"{refusal} (in cluster mode, protect_locks() needs the keys ~{TERM_KEY_PATTERN})"
+        )
     if replies[0] != replies[-1]:  # the ID also changes when the first replica attaches
         raise route.errors.ConnectionError("The server's replication ID changed during the handshake")
     if (count := count_shards(replies)) > 1:

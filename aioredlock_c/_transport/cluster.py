@@ -19,6 +19,7 @@ from .._clients.overrides import is_customized, verbatim_executor
 from .._clients.redis_py import Pool, retry_budget, retry_count
 from .._compat.event_loop import timeout
 from .._core import Session
+from .._keys import waiter_channel
 from .._state import PerPool
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
 from .resp import Link, pipeline, split
@@ -73,7 +74,7 @@ class Node:
         client = self.live_client()
         for _ in range(MAX_CHANNEL_ATTEMPTS):
             number = secrets.randbits(63) * 2 | 2  # even and not zero, like every channel number
-            if address_of(client, f"arl:{number:016x}") == self.address:
+            if address_of(client, waiter_channel(number)) == self.address:
                 return number
         return 0
 

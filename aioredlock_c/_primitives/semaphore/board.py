@@ -13,7 +13,7 @@ from ..._clients.errors import is_outage
 from ..._clients.redis_py import pool_or_client
 from ..._compat import clock
 from ..._core import _session_of
-from ..._keys import BOARD_ROLES, related_key
+from ..._keys import BOARD_ROLES, board_role, related_key, waiter_channel
 from ..._log import log, printable
 from ..._queries.queries import run_script
 from ..._session.protection import protection_of
@@ -96,7 +96,7 @@ class Board:
             (
                 str(self.permits.limit),
                 process_id,
-                f"arl:{demand.channel:016x}" if demand.channel else "-",
+                waiter_channel(demand.channel) if demand.channel else "-",
                 str(math.ceil(self.claim_time * 1000)),
                 " ".join(f"{number}:{math.ceil(seconds * 1000)}" for number, seconds in claims.items()),
                 str(demand.queued),
@@ -173,5 +173,5 @@ class Board:
 def _keys_of(permits: Permits) -> list[str]:
     if permits.limit <= MAX_WITHOUT_BOARD or isinstance(effective_client(permits.client), Relay):
         return []
-    roles, cluster = (f"{role}-{permits.limit}" for role in BOARD_ROLES), is_cluster(permits.client)
+    roles, cluster = (board_role(role, permits.limit) for role in BOARD_ROLES), is_cluster(permits.client)
     return [key for role in roles if (key := related_key(permits.server_name, role, cluster))]

@@ -5,6 +5,7 @@ No script touches a permit, so permits may be on any node, and a wrong board can
 
 from __future__ import annotations
 
+from ..._keys import OFFER_PREFIX
 from ..._queries.queries import Script
 
 _COMMON = """\
@@ -97,7 +98,7 @@ for _ = 1, MAX_STEPS do
     elseif channel == POLLS then
       offers = offers .. number .. ','
     else
-      redis.call(PUBLISH, channel, '- arl-offer:' .. id .. ' ' .. number)
+      redis.call(PUBLISH, channel, '- <OFFER_PREFIX>' .. id .. ' ' .. number)
     end
     number, wanted = unclaimed(), wanted - 1
   end
@@ -125,5 +126,5 @@ else
   redis.call('DEL', bell, board, line, waiters)
 end
 return {number and 0 or 1, (next_expiry or now) - now, table.concat(mine, ' ')}
-"""
+""".replace("<OFFER_PREFIX>", OFFER_PREFIX)
 )

@@ -28,6 +28,15 @@ from aioredlock_c._session.misconfiguration import EXCHANGE_SETTINGS
         (_keys.related_key("job", _keys.READERS, cluster=True), "{job}:arl.readers"),
         (_keys.related_key("{a}job", _keys.READERS, cluster=True), "{a}job:arl-readers"),
         (_keys.related_key("a}job", _keys.READERS, cluster=True), None),
+        (
+            [
+                _keys.related_key("api", _keys.board_role(role, 20), cluster=False)
+                for role in _keys.BOARD_ROLES
+            ],
+            ["api:arl-bell-20", "api:arl-board-20", "api:arl-line-20", "api:arl-waiters-20"],
+        ),
+        (_keys.waiter_channel(255), "arl:00000000000000ff"),
+        (_keys.owner_channel_prefix(255), "arl:0000ff:"),
         (_keys.TERM_KEY, b"arl-term:v2"),
         (_keys.cluster_term_key(7), b"arl-term:v2:{7}"),
         (_keys.tagged_term_key("job"), b"arl-term:v2:{job}"),

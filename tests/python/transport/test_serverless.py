@@ -24,9 +24,9 @@ import aioredlock_c
 import aioredlock_c.sync
 from aioredlock_c import Lock, Redisson, protect_locks
 from aioredlock_c.__main__ import main as command_line
+from aioredlock_c._keys import SAMPLE_CHANNELS
 from aioredlock_c._primitives.read_write import holds as read_write_holds
 from aioredlock_c._session.probe import can_queue
-from aioredlock_c._session.shards import SAMPLE_CHANNELS
 from aioredlock_c._transport.base import Route
 from aioredlock_c._transport.cluster import Node
 from aioredlock_c._transport.resp import Link
