@@ -22,12 +22,12 @@ DefaultT = TypeVar("DefaultT")
 SkippedT_co = TypeVar("SkippedT_co", covariant=True)
 
 
-class _Options(CommonOptions, total=False):
+class _AsyncOptions(CommonOptions, total=False):
     on_lost: OnLost[Lock]
     stall_limit: Seconds
 
 
-class _Decorator(Protocol[SkippedT_co]):
+class _AsyncDecorator(Protocol[SkippedT_co]):
     """Keeps a function's parameters, and adds the result of a skipped call to its return type."""
 
     def __call__(
@@ -42,8 +42,8 @@ def locked(
     *,
     skip: Literal[False] = False,
     at_least: Seconds | None = None,
-    **options: Unpack[_Options],
-) -> _Decorator[Never]: ...
+    **options: Unpack[_AsyncOptions],
+) -> _AsyncDecorator[Never]: ...
 @overload
 def locked(
     redis: AsyncClient | Callable[[], AsyncClient],
@@ -51,8 +51,8 @@ def locked(
     *,
     skip: bool,
     at_least: Seconds | None = None,
-    **options: Unpack[_Options],
-) -> _Decorator[None]: ...
+    **options: Unpack[_AsyncOptions],
+) -> _AsyncDecorator[None]: ...
 @overload
 def locked(
     redis: AsyncClient | Callable[[], AsyncClient],
@@ -61,8 +61,8 @@ def locked(
     skip: bool,
     default: DefaultT,
     at_least: Seconds | None = None,
-    **options: Unpack[_Options],
-) -> _Decorator[DefaultT]: ...
+    **options: Unpack[_AsyncOptions],
+) -> _AsyncDecorator[DefaultT]: ...
 def locked(
     redis: AsyncClient | Callable[[], AsyncClient],
     key: Key,
@@ -70,8 +70,8 @@ def locked(
     skip: bool = False,
     default: object = None,
     at_least: Seconds | None = None,
-    **options: Unpack[_Options],
-) -> _Decorator[object]:
+    **options: Unpack[_AsyncOptions],
+) -> _AsyncDecorator[object]:
     """Decorate a coroutine function so that each call holds a `Lock`.
 
     The lock's name can depend on the arguments of the call::

@@ -12,20 +12,20 @@ from .._holds.key import KeyHold
 from .._holds.owners import calling_thread
 from . import ownership
 
-Local: TypeAlias = threading.local | SimpleNamespace  # `lock.local`, which the application may replace
+ThreadLocal: TypeAlias = threading.local | SimpleNamespace  # `lock.local`, which the application may replace
 
 
-def latest_hold(local: Local) -> KeyHold | None:
+def latest_hold(local: ThreadLocal) -> KeyHold | None:
     """Return the hold whose token `local` shows."""
     return getattr(local, "_arl_hold", None)
 
 
-def show(local: Local, hold: KeyHold) -> None:
+def show(local: ThreadLocal, hold: KeyHold) -> None:
     """Make a hold the latest. If `local` alone refers to it, it is released when its thread ends."""
     local._arl_hold, local.token = hold, hold.value
 
 
-def _attributes(local: Local) -> dict[str, object] | None:
+def _attributes(local: ThreadLocal) -> dict[str, object] | None:
     """Return the calling thread's part of `local`, through which another thread can reach it."""
     return getattr(local, "__dict__", None)
 
@@ -36,11 +36,11 @@ class ThreadHolds:
     def __init__(self) -> None:
         self._blocks: dict[KeyHold, dict[str, object] | None] = {}  # oldest first, with their `_attributes`
 
-    def _all(self, local: Local) -> list[KeyHold]:
+    def _all(self, local: ThreadLocal) -> list[KeyHold]:
         holds, latest = list(self._blocks), latest_hold(local)
         return holds if latest is None or latest in holds else [*holds, latest]
 
-    def add(self, local: Local, new: KeyHold) -> None:
+    def add(self, local: ThreadLocal, new: KeyHold) -> None:
         """Record what the calling thread has acquired."""
         needless = ownership.supersede(list(self._blocks), new) if self._blocks else []
         if new.in_block:
@@ -48,7 +48,7 @@ class ThreadHolds:
         for hold in needless:
             self._blocks.pop(hold, None)
 
-    def displaced(self, local: Local) -> KeyHold | None:
+    def displaced(self, local: ThreadLocal) -> KeyHold | None:
         """Return the caller's own hold if `local` does not show it: it has a successor, or began on another thread."""
         latest = latest_hold(local)
         if len(self._blocks) == (latest in self._blocks):  # there is no other
@@ -59,7 +59,7 @@ class ThreadHolds:
         # After a release the thread may use a user token, or act for another thread, as in redis-py.
         return own if own.open or (latest is not None and (own.exiting or own.reason)) else None
 
-    def hide(self, local: Local, hold: KeyHold, *, keep_token: bool = False) -> None:
+    def hide(self, local: ThreadLocal, hold: KeyHold, *, keep_token: bool = False) -> None:
         """Undo `show` before the release: with thread_local=False, the next holder writes to the same `local`."""
         if latest_hold(local) is hold:
             if not keep_token:
@@ -68,14 +68,14 @@ class ThreadHolds:
         elif (elsewhere := self._blocks.get(hold)) and elsewhere.get("_arl_hold") is hold:
             elsewhere.update(token=None, _arl_hold=None)
 
-    def ended_by_exit(self, local: Local, scope: Scope, caller: CallerRef) -> KeyHold | None:
+    def ended_by_exit(self, local: ThreadLocal, scope: Scope, caller: CallerRef) -> KeyHold | None:
         """Return the hold that an exit of the calling thread ends, if it matches any."""
         holds = self._all(local)
         if len(holds) == 1 and (hold := holds[0]).in_block and hold.caller is caller and not hold.exiting:
             return hold  # the usual case needs no ranking
         return ownership.ended_by_exit([hold for hold in holds if not hold.exiting], scope, (caller,))
 
-    def begin_exit(self, local: Local, hold: KeyHold, caller: CallerRef) -> None:
+    def begin_exit(self, local: ThreadLocal, hold: KeyHold, caller: CallerRef) -> None:
         """Make the result of `ended_by_exit` the calling thread's. An overridden `release()` may read its token."""
         hold.exiting, hold.caller = True, caller
         has_moved = hold.in_block and self._blocks.get(hold) is not _attributes(local)

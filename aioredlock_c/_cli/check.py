@@ -26,7 +26,7 @@ from .findings import (
     with_advice,
     with_server_count,
 )
-from .node import Node
+from .node import NodeConnection
 from .output import EXIT_OK, escape
 from .protection_trial import try_protection
 from .scratch import Scratch
@@ -35,7 +35,7 @@ EXIT_NOT_FIT = 1
 
 
 @dataclass(slots=True)
-class _Primary:
+class _CheckedPrimary:
     """What has been found about one primary. `scratch` is None unless locks work there."""
 
     address: str | None
@@ -60,8 +60,10 @@ class _Primary:
             self.add(Finding("server", Status.FAIL, message, "make it reachable with the same credentials"))
 
 
-async def _examine(database: Database, node: Node, address: str | None, name: str | None) -> _Primary:
-    primary = _Primary(address)
+async def _examine(
+    database: Database, node: NodeConnection, address: str | None, name: str | None
+) -> _CheckedPrimary:
+    primary = _CheckedPrimary(address)
     with primary.reporting_errors(database):
         facts = await _read_facts(node)
         if primary.add(judge_server(facts)) is Status.FAIL:
@@ -79,7 +81,7 @@ async def _examine(database: Database, node: Node, address: str | None, name: st
     return primary
 
 
-async def _examine_cluster(database: Database, name: str | None) -> list[_Primary]:
+async def _examine_cluster(database: Database, name: str | None) -> list[_CheckedPrimary]:
     owners = database.slot_owners()
     if name is not None and queue_key(name, True) == queue_key(name, False):  # a hash tag selects one node
         tagged = database.node_of(database.encode(name))
@@ -100,7 +102,7 @@ async def _cluster_finding(database: Database) -> Finding:
     return Finding("cluster", Status.OK, "every slot has a primary")
 
 
-async def _protection_findings(database: Database, primaries: list[_Primary]) -> list[Finding]:
+async def _protection_findings(database: Database, primaries: list[_CheckedPrimary]) -> list[Finding]:
     """Find one value of `replicas` for all primaries, because a cluster client has only one."""
     shards = [primary.replicas for primary in primaries if primary.replicas]
     required = max((shard.majority for shard in shards), default=0)
@@ -182,7 +184,7 @@ def _fields(reply: object) -> dict[str, str]:
     }
 
 
-async def _read_facts(node: Node) -> dict[str, str]:
+async def _read_facts(node: NodeConnection) -> dict[str, str]:
     """Return the fields of INFO. Those that are missing are taken from HELLO and CONFIG GET, if possible."""
     info = await node.attempt("INFO")
     lines = info.decode(errors="replace").splitlines() if isinstance(info, bytes) else []
@@ -198,7 +200,7 @@ async def _read_facts(node: Node) -> dict[str, str]:
     return facts
 
 
-async def _listed_replicas(node: Node) -> int | None:
+async def _listed_replicas(node: NodeConnection) -> int | None:
     """Count a cluster node's replicas, including those that are down."""
     table = await node.attempt("CLUSTER", "NODES")
     if not isinstance(table, bytes):

@@ -11,7 +11,7 @@ from redis.crc import REDIS_CLUSTER_HASH_SLOTS, key_slot
 from redis.exceptions import NoPermissionError, ResponseError
 
 from .._keys import queue_key, slot_probe_key
-from .node import Address, Command, Node, Reply, expect, redirect_in
+from .node import Address, Command, NodeConnection, Reply, expect, redirect_in
 from .output import CommandError
 from .urls import describe_error
 
@@ -27,11 +27,11 @@ class Database:
 
     def __init__(self, client: Redis, is_cluster: bool = False) -> None:
         self.is_cluster = is_cluster
-        self.seed = Node(client.connection_pool)
+        self.seed = NodeConnection(client.connection_pool)
         self._client = client
         self._encoding: str = client.connection_pool.connection_kwargs.get("encoding", "utf-8")
-        self._nodes: dict[Address, Node] = {}
-        self._slots: dict[int, Node] = {}
+        self._nodes: dict[Address, NodeConnection] = {}
+        self._slots: dict[int, NodeConnection] = {}
 
     async def __aenter__(self) -> Database:
         try:
@@ -66,9 +66,9 @@ class Database:
             if isinstance(role, list) and role[:1] == [b"sentinel"]:
                 raise CommandError("this is a sentinel, which stores no locks; use the URL of the primary")
 
-    def _node_at(self, address: Address) -> Node:
+    def _node_at(self, address: Address) -> NodeConnection:
         if address not in self._nodes:
-            self._nodes[address] = Node(self._client.connection_pool, address)
+            self._nodes[address] = NodeConnection(self._client.connection_pool, address)
         return self._nodes[address]
 
     def encode(self, name: str) -> bytes:
@@ -87,11 +87,11 @@ class Database:
         """Describe an error without credentials."""
         return describe_error(error, self._client)
 
-    def node_of(self, key: bytes) -> Node:
+    def node_of(self, key: bytes) -> NodeConnection:
         """Return the node that owns a key's slot, as far as is known."""
         return self._slots.get(key_slot(key), self.seed) if self.is_cluster else self.seed
 
-    def slot_owners(self) -> dict[Address, Node]:
+    def slot_owners(self) -> dict[Address, NodeConnection]:
         """Return the cluster nodes that are known to own a slot, by address."""
         owners = set(self._slots.values())
         return {address: node for address, node in sorted(self._nodes.items()) if node in owners}
@@ -100,7 +100,7 @@ class Database:
         """Return the number of cluster slots without a known owner."""
         return REDIS_CLUSTER_HASH_SLOTS - len(self._slots)
 
-    async def primaries(self) -> list[Node]:
+    async def primaries(self) -> list[NodeConnection]:
         """Return every node that can store keys. Raise RedisError if they cannot all be identified."""
         if not self.is_cluster:
             return [self.seed]
@@ -139,7 +139,7 @@ class Database:
         """Send one pipeline to each node, and follow redirections."""
         replies: list[Reply] = [None] * len(requests)
         # Indexes of requests, by their node and by whether they must be preceded by ASKING.
-        pending: dict[tuple[Node, bool], list[int]] = defaultdict(list)
+        pending: dict[tuple[NodeConnection, bool], list[int]] = defaultdict(list)
         for index, (key, _) in enumerate(requests):
             pending[self.node_of(key), False].append(index)
         for _ in range(MAX_REDIRECTS + 1):

@@ -61,7 +61,7 @@ class Role(Enum):
 
 
 @dataclass(slots=True)
-class Entry:
+class KeyEntry:
     """A string key, and what is known about it as a lock."""
 
     name: str
@@ -73,7 +73,7 @@ class Entry:
     age: int | None = None  # seconds since the holder requested the lock
     role: Role | None = None
     lock_name: str | None = None  # of the ReadWriteLock
-    turn: Entry | None = None  # a writer's second key
+    turn: KeyEntry | None = None  # a writer's second key
 
     @property
     def title(self) -> str:
@@ -104,7 +104,7 @@ class Entry:
         return summary if self.role is None else f"{self.role.value}; {summary}"
 
 
-def _kind_of_foreign(entry: Entry) -> Kind:
+def _kind_of_foreign(entry: KeyEntry) -> Kind:
     if _REDIS_PY_FORMAT.fullmatch(entry.value):
         return Kind.POSSIBLE
     if len(entry.value) > MAX_TOKEN_BYTES or entry.value.startswith((b"{", b"[")):
@@ -112,7 +112,7 @@ def _kind_of_foreign(entry: Entry) -> Kind:
     return Kind.DATA if entry.ttl_ms < 0 and _NUMBER_OR_PROSE.search(entry.value) else Kind.CUSTOM
 
 
-def _kind_of_ours(entry: Entry, age: int) -> Kind:
+def _kind_of_ours(entry: KeyEntry, age: int) -> Kind:
     labelled, connected = b":" in entry.value, entry.channel is not None
     named = bool(LOCK_NAME.search(entry.name) or READ_WRITE_KEY.fullmatch(entry.name))
     # One random UUID in 2,900 looks recent. A listing can meet millions, so this never reveals a bare UUID.
@@ -139,7 +139,7 @@ async def _process_channels(database: Database) -> dict[bytes, bytes]:
     return {channel[: len(owner_channel_prefix(0))]: channel for channel in channels}
 
 
-async def classify(database: Database, entries: Sequence[Entry]) -> None:
+async def classify(database: Database, entries: Sequence[KeyEntry]) -> None:
     """Fill in each entry's kind and, where the server provides them, its holder, age and queue length."""
     ours = []
     for entry in entries:
@@ -171,7 +171,7 @@ async def classify(database: Database, entries: Sequence[Entry]) -> None:
 
 async def read_entries(
     database: Database, names: Sequence[str], *, uuids_only: bool = False
-) -> tuple[list[Entry], dict[str, NoPermissionError]]:
+) -> tuple[list[KeyEntry], dict[str, NoPermissionError]]:
     """Read and classify keys.
 
     Args:
@@ -199,7 +199,7 @@ async def read_entries(
                 values[name] = value
     ttls = await database.for_each("PTTL", [database.encode(name) for name in values])
     entries = [
-        Entry(name, value, expect(ttl, int))
+        KeyEntry(name, value, expect(ttl, int))
         for (name, value), ttl in zip(values.items(), ttls, strict=True)
         if ttl != MISSING
     ]

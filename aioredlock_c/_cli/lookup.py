@@ -10,7 +10,7 @@ from redis.exceptions import NoPermissionError
 
 from .._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, related_key
 from .database import Database
-from .entries import Entry, Kind, read_entries
+from .entries import KeyEntry, Kind, read_entries
 from .output import CommandError
 from .permit_waiters import count_waiters
 from .roles import assign_roles, read_parts
@@ -25,22 +25,22 @@ PERMIT_BLOCK = 5000  # without a scan, the search ends with a block of this many
 class Candidates:
     """The existing keys that a name can refer to."""
 
-    direct: list[Entry]  # with and without Redisson's prefix, and the other keys of a ReadWriteLock
+    direct: list[KeyEntry]  # with and without Redisson's prefix, and the other keys of a ReadWriteLock
     denied: dict[str, NoPermissionError]
-    permits: list[Entry] = field(default_factory=list)
+    permits: list[KeyEntry] = field(default_factory=list)
 
     @property
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[KeyEntry]:
         """All of them, whether locks or not."""
         return self.direct + self.permits
 
     @property
-    def recognized(self) -> list[Entry]:
+    def recognized(self) -> list[KeyEntry]:
         """Those that are known to be locks."""
         return [entry for entry in self.entries if entry.kind >= Kind.RECOGNIZED]
 
     @property
-    def held(self) -> list[Entry]:
+    def held(self) -> list[KeyEntry]:
         """The recognized locks; if there are none, every key that could be a lock."""
         return self.recognized or [entry for entry in self.entries if entry.kind > Kind.DATA]
 

@@ -56,7 +56,7 @@ def is_not_served(reply: Reply) -> bool:
     )
 
 
-class Node:
+class NodeConnection:
     """A private connection that returns replies unconverted and never repeats a command.
 
     Args:

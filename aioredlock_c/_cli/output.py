@@ -49,7 +49,7 @@ def lease_summary(age: int | None, ttl_ms: int, waiting: int | None) -> str:
     return f"{since}{expiry}; {waiters} in the queue"
 
 
-class Progress:
+class StatusLine:
     """A status line on stderr, shown only if that is a terminal."""
 
     def __init__(self) -> None:

@@ -20,7 +20,7 @@ _ECHOES = {
 }
 
 
-class _Parser(argparse.ArgumentParser):
+class _ArgumentParser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         # Any misplaced argument can be a URL, or a piece of a password that the shell has split.
         for pattern, replacement in _ECHOES.items():
@@ -35,8 +35,10 @@ def positive(text: str) -> int:
     return int(text)
 
 
-def _build_parser() -> _Parser:
-    parser = _Parser(prog="python -m aioredlock_c", description="Inspect, force-release and try out locks.")
+def _build_parser() -> _ArgumentParser:
+    parser = _ArgumentParser(
+        prog="python -m aioredlock_c", description="Inspect, force-release and try out locks."
+    )
     parser.add_argument("--version", action="version", version=f"aioredlock_c {__version__}")
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from .._keys import LINE, PERMIT_KEY, board_role, related_key
 from .database import Database
-from .entries import Entry, Kind
+from .entries import KeyEntry, Kind
 
 
 def _possible_limits(held: set[int]) -> set[int]:
@@ -15,9 +15,9 @@ def _possible_limits(held: set[int]) -> set[int]:
     return held | set(range(max(held), max(held) + len(held) + 1))
 
 
-async def count_waiters(database: Database, entries: Iterable[Entry]) -> None:
+async def count_waiters(database: Database, entries: Iterable[KeyEntry]) -> None:
     """Update `waiting` of the permits. `entries` must include all held permits of their semaphores."""
-    semaphores: dict[str, dict[int, Entry]] = defaultdict(dict)
+    semaphores: dict[str, dict[int, KeyEntry]] = defaultdict(dict)
     for entry in entries:
         if entry.kind >= Kind.RECOGNIZED and (found := PERMIT_KEY.fullmatch(entry.name)):
             semaphores[found["name"]][int(found["number"])] = entry

@@ -5,7 +5,7 @@ from __future__ import annotations
 from redis.asyncio import Redis
 
 from .database import Database
-from .entries import MAX_TOKEN_BYTES, Entry, Kind, Role
+from .entries import MAX_TOKEN_BYTES, KeyEntry, Kind, Role
 from .lookup import Candidates, look_up
 from .output import EXIT_ERROR, EXIT_FREE, EXIT_OK, CommandError, escape, note, shell_word
 from .revoke import Notification, Outcome, notify, revoke
@@ -32,7 +32,7 @@ _DESCRIPTIONS = {
 }
 
 
-def _unambiguous_locks(found: Candidates) -> list[Entry]:
+def _unambiguous_locks(found: Candidates) -> list[KeyEntry]:
     """Return the keys of the one lock or semaphore that the name refers to; otherwise nothing."""
     direct = [entry for entry in found.direct if entry.is_uuid]
     permits = [entry for entry in found.permits if entry.is_uuid]
@@ -42,7 +42,7 @@ def _unambiguous_locks(found: Candidates) -> list[Entry]:
     return []
 
 
-def _with_token(found: Candidates, token: bytes) -> list[Entry]:
+def _with_token(found: Candidates, token: bytes) -> list[KeyEntry]:
     for entry in found.entries:
         if entry.value != token or len(token) > MAX_TOKEN_BYTES:
             raise CommandError(
@@ -67,18 +67,18 @@ def _list_candidates(name: str, found: Candidates) -> None:
             note(f"    python -m aioredlock_c release {arguments}")
 
 
-def _subject(entry: Entry) -> str:
+def _subject(entry: KeyEntry) -> str:
     return entry.name if entry.role is None else f"{entry.title} ({entry.role.value})"
 
 
-def _report(entry: Entry, notification: Notification) -> str:
+def _report(entry: KeyEntry, notification: Notification) -> str:
     names = {"key": escape(_subject(entry)), "owner": escape(entry.owner)}
     if notification.failure is not None:
         return _NOT_NOTIFIED.format(**names, failure=escape(notification.failure))
     return (FORCED if notification.delivered else _BROADCAST).format(**names)
 
 
-async def _clean_up(database: Database, released: Entry) -> None:
+async def _clean_up(database: Database, released: KeyEntry) -> None:
     """Remove what else a reader or a writer has on the server."""
     if released.role is Role.READER:
         await remove_reader_id(database, released)
@@ -86,7 +86,7 @@ async def _clean_up(database: Database, released: Entry) -> None:
         await notify(database, released.turn)
 
 
-async def _release_all(database: Database, targets: list[Entry]) -> int:
+async def _release_all(database: Database, targets: list[KeyEntry]) -> int:
     reports, changed = [], False
     try:
         for entry in targets:

@@ -10,7 +10,7 @@ from redis.exceptions import RedisError
 from .. import _core
 from .._keys import CHANNEL_PATTERN, SAMPLE_CHANNELS
 from .database import Database
-from .entries import Entry
+from .entries import KeyEntry
 from .node import expect, redirect_in
 from .output import CommandError
 
@@ -34,7 +34,7 @@ def _publish_verb(database: Database) -> str:
     return "SPUBLISH" if database.is_cluster else "PUBLISH"
 
 
-async def _can_grant(database: Database, entry: Entry) -> bool:
+async def _can_grant(database: Database, entry: KeyEntry) -> bool:
     """Check that the queue's script may publish: otherwise it would fail after it has changed the key."""
     if not entry.waiting:
         return False
@@ -43,7 +43,7 @@ async def _can_grant(database: Database, entry: Entry) -> bool:
     return isinstance(reply, int) or redirect_in(reply) is not None
 
 
-async def revoke(database: Database, entry: Entry) -> Outcome:
+async def revoke(database: Database, entry: KeyEntry) -> Outcome:
     """Atomically remove a lock if it still has the entry's value, granting it to the next waiter if possible.
 
     Raises:
@@ -71,7 +71,7 @@ async def revoke(database: Database, entry: Entry) -> Outcome:
     return Outcome(expect(reply, int))
 
 
-async def notify(database: Database, entry: Entry) -> Notification:
+async def notify(database: Database, entry: KeyEntry) -> Notification:
     """Make the former holder and the waiters check the key now. Failures are returned, not raised."""
     key = database.encode(entry.name)
     subcommand = "SHARDCHANNELS" if database.is_cluster else "CHANNELS"

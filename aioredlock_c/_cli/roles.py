@@ -8,7 +8,7 @@ from redis.exceptions import NoPermissionError
 
 from .._keys import READ_WRITE_KEY, READERS, TURN, related_key
 from .database import Database
-from .entries import MISSING, Entry, Kind, Role, read_entries
+from .entries import MISSING, KeyEntry, Kind, Role, read_entries
 from .node import expect, is_wrong_type
 from .output import CommandError
 
@@ -16,12 +16,12 @@ ALL_MEMBERS = 2**31 - 1  # SRANDMEMBER, unlike SMEMBERS, is among the permission
 PROCESS_TAG = slice(6)  # of a token
 
 
-async def _read_locks(database: Database, keys: Sequence[str | None]) -> dict[str, Entry]:
+async def _read_locks(database: Database, keys: Sequence[str | None]) -> dict[str, KeyEntry]:
     entries, _ = await read_entries(database, [key for key in keys if key is not None])
     return {entry.name: entry for entry in entries if entry.kind >= Kind.RECOGNIZED}
 
 
-async def _read_readers(database: Database, name: str) -> list[Entry]:
+async def _read_readers(database: Database, name: str) -> list[KeyEntry]:
     """Return the readers whose leases have not ended. Raises like `read_parts`."""
     set_key = related_key(name, READERS, database.is_cluster)
     if set_key is None:
@@ -42,7 +42,7 @@ async def _read_readers(database: Database, name: str) -> list[Entry]:
     return [entry for entry in entries if entry.kind >= Kind.RECOGNIZED]
 
 
-async def read_parts(database: Database, name: str) -> list[Entry]:
+async def read_parts(database: Database, name: str) -> list[KeyEntry]:
     """Return the held keys of a ReadWriteLock, other than the writer's.
 
     Raises:
@@ -53,13 +53,13 @@ async def read_parts(database: Database, name: str) -> list[Entry]:
     return [*turn.values(), *await _read_readers(database, name)]
 
 
-def _assign_by_key(entry: Entry) -> None:
+def _assign_by_key(entry: KeyEntry) -> None:
     if found := READ_WRITE_KEY.fullmatch(entry.name):
         entry.lock_name = found["name"] or found["tag"]
         entry.role = Role.READER if found["reader"] else Role.TURN
 
 
-async def _assign_writer(database: Database, entry: Entry, turn: Entry) -> None:
+async def _assign_writer(database: Database, entry: KeyEntry, turn: KeyEntry) -> None:
     entry.waiting = None if entry.waiting is None or turn.waiting is None else entry.waiting + turn.waiting
     process = entry.value[PROCESS_TAG]
     if turn.value[PROCESS_TAG] != process:  # a plain Lock, for which the holder of the turn waits
@@ -72,7 +72,7 @@ async def _assign_writer(database: Database, entry: Entry, turn: Entry) -> None:
         entry.role = Role.WAITING_WRITER if readers else Role.WRITER
 
 
-async def assign_roles(database: Database, entries: Sequence[Entry]) -> list[Entry]:
+async def assign_roles(database: Database, entries: Sequence[KeyEntry]) -> list[KeyEntry]:
     """Fill in the roles. Return the entries without the turns, except for those whose lock has no writer."""
     locks = [entry for entry in entries if entry.kind >= Kind.RECOGNIZED]
     for entry in locks:
@@ -86,7 +86,7 @@ async def assign_roles(database: Database, entries: Sequence[Entry]) -> list[Ent
     return [entry for entry in entries if not (entry.role is Role.TURN and entry.lock_name in writers)]
 
 
-async def remove_reader_id(database: Database, reader: Entry) -> None:
+async def remove_reader_id(database: Database, reader: KeyEntry) -> None:
     """Remove a released reader from the set. If the server refuses, the next writer does it."""
     set_key, _, reader_id = database.encode(reader.name).rpartition(b":")
     await database.for_each("SREM", [set_key], reader_id)

@@ -9,8 +9,8 @@ from redis.exceptions import RedisError
 
 from .._keys import PERMIT_INFIX, PERMIT_KEY, REDISSON_PREFIX
 from .database import Database
-from .entries import MAX_TOKEN_BYTES, MISSING, Entry, Kind, classify, read_entries
-from .node import Node, expect
+from .entries import MAX_TOKEN_BYTES, MISSING, KeyEntry, Kind, classify, read_entries
+from .node import NodeConnection, expect
 from .output import CommandError
 from .permit_waiters import count_waiters
 from .roles import assign_roles
@@ -47,11 +47,11 @@ return {next_cursor, found, unread}
 
 
 class _Page(NamedTuple):
-    entries: list[Entry]
+    entries: list[KeyEntry]
     unread: list[bytes]
 
 
-async def count_keys(nodes: list[Node]) -> int | None:
+async def count_keys(nodes: list[NodeConnection]) -> int | None:
     """Return the total number of keys, or None if a node does not report it."""
     total = 0
     for node in nodes:
@@ -63,7 +63,7 @@ async def count_keys(nodes: list[Node]) -> int | None:
 
 
 async def scan_keys(
-    database: Database, node: Node, pattern: bytes, cursor: bytes = b"0"
+    database: Database, node: NodeConnection, pattern: bytes, cursor: bytes = b"0"
 ) -> AsyncIterator[list[bytes]]:
     """Yield pages of a node's string keys that match a glob pattern. Raise CommandError if SCAN fails."""
     while True:
@@ -79,14 +79,15 @@ async def scan_keys(
             return
 
 
-async def _pages(database: Database, node: Node, pattern: bytes) -> AsyncIterator[_Page]:
+async def _pages(database: Database, node: NodeConnection, pattern: bytes) -> AsyncIterator[_Page]:
     """Filter on the server for as long as it runs the script; leave the remaining keys to the caller."""
     cursor = b"0"
     arguments = pattern, PAGE, MAX_TOKEN_BYTES, REDISSON_PREFIX, PERMIT_INFIX
     while isinstance(reply := await node.attempt("EVAL", _FILTER, 0, cursor, *arguments), list):
         cursor, found, unread = expect(reply, list)
         yield _Page(
-            [Entry(database.decode(key), value, ttl) for key, value, ttl in found if ttl != MISSING], unread
+            [KeyEntry(database.decode(key), value, ttl) for key, value, ttl in found if ttl != MISSING],
+            unread,
         )
         if cursor == b"0":
             return
@@ -96,7 +97,7 @@ async def _pages(database: Database, node: Node, pattern: bytes) -> AsyncIterato
 
 async def scan_locks(
     database: Database, pattern: str = "*", on_progress: Callable[[int, int | None], None] | None = None
-) -> AsyncIterator[list[Entry]]:
+) -> AsyncIterator[list[KeyEntry]]:
     """Yield batches of keys that may be locks, each key once.
 
     Args:
@@ -110,7 +111,7 @@ async def scan_locks(
     nodes = await database.primaries()
     total = await count_keys(nodes)
     seen: set[str] = set()
-    permits: list[Entry] = []  # yielded last, because their waiters can only be counted then
+    permits: list[KeyEntry] = []  # yielded last, because their waiters can only be counted then
     scanned, denied_count, reason = 0, 0, ""
     for node in nodes:
         async for page in _pages(database, node, database.encode(pattern)):

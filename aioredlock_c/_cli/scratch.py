@@ -16,7 +16,7 @@ from redis.exceptions import NoPermissionError, RedisError, ResponseError
 from .._keys import check_prefix
 from .database import Database
 from .findings import Finding, Status
-from .node import Command, Node, expect, is_not_served, redirect_in
+from .node import Command, NodeConnection, expect, is_not_served, redirect_in
 
 MAX_NAME_ATTEMPTS = 20 * REDIS_CLUSTER_HASH_SLOTS  # enough for a node with a single slot
 
@@ -71,7 +71,7 @@ class Scratch:
         sample_name: The name whose keys the user must be allowed to access: `lock_name`, or else `name`.
     """
 
-    def __init__(self, database: Database, node: Node, lock_name: str | None) -> None:
+    def __init__(self, database: Database, node: NodeConnection, lock_name: str | None) -> None:
         self.database, self.node, self.lock_name = database, node, lock_name
         self.name = self.random_name(check_prefix(lock_name))
         self.key = database.encode(self.name)

@@ -7,13 +7,13 @@ import json
 from redis.asyncio import Redis
 
 from .database import Database
-from .entries import Entry, Kind, Role
+from .entries import KeyEntry, Kind, Role
 from .lookup import look_up
-from .output import EXIT_FREE, EXIT_OK, Progress, escape, note
+from .output import EXIT_FREE, EXIT_OK, StatusLine, escape, note
 from .scan import scan_locks
 
 
-def _as_json(entry: Entry, *, named: bool) -> str:
+def _as_json(entry: KeyEntry, *, named: bool) -> str:
     role = {} if entry.role is None else {"name": entry.lock_name, "role": entry.role.name.lower()}
     return json.dumps(
         {
@@ -28,7 +28,7 @@ def _as_json(entry: Entry, *, named: bool) -> str:
     )
 
 
-def _as_line(entry: Entry) -> str:
+def _as_line(entry: KeyEntry) -> str:
     if entry.kind is Kind.CERTAIN:
         owner = entry.owner
     elif entry.kind is Kind.RECOGNIZED:
@@ -62,7 +62,7 @@ async def _show(database: Database, name: str, exact: bool, as_json: bool) -> in
 
 
 async def _list(database: Database, pattern: str, as_json: bool) -> int:
-    progress, status = Progress(), EXIT_FREE
+    progress, status = StatusLine(), EXIT_FREE
     objects: list[str] = []
     try:
         async for entries in scan_locks(database, pattern, progress.update):

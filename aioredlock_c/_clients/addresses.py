@@ -24,7 +24,7 @@ _SocketAddress = tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes]
 _AddressInfo = tuple[int, int, int, str, _SocketAddress]
 
 
-class Connection(Protocol):
+class _TcpConnection(Protocol):
     """The parts of a client library's TCP connection that this module uses."""
 
     host: str
@@ -59,7 +59,7 @@ class AddressChooser:
         self._pending: list[str] = []  # addresses with an attempt in progress
         self._connected: _Preference | None = None  # set if the latest attempt has opened a socket
 
-    async def connect(self, connection: Connection, open_socket: Callable[[], Awaitable[None]]) -> None:
+    async def connect(self, connection: _TcpConnection, open_socket: Callable[[], Awaitable[None]]) -> None:
         """Point the connection at each address and call `open_socket`, until one address accepts."""
         # Not in asyncio's thread pool: it may be busy, and a slow lookup there would keep the process from exiting.
         found = await getaddrinfo(connection.host, connection.port, type=socket.SOCK_STREAM)
@@ -72,7 +72,9 @@ class AddressChooser:
         finally:
             errors.clear()  # their tracebacks refer to this frame
 
-    def connect_sync(self, connection: Connection, open_socket: Callable[[], socket.socket]) -> socket.socket:
+    def connect_sync(
+        self, connection: _TcpConnection, open_socket: Callable[[], socket.socket]
+    ) -> socket.socket:
         """Like `connect`, for a synchronous connection."""
         found = socket.getaddrinfo(
             connection.host, connection.port, connection.socket_type, socket.SOCK_STREAM
@@ -92,14 +94,14 @@ class AddressChooser:
         if preference is not None:
             preference.address = None
 
-    def _ordered(self, connection: Connection, found: Iterable[_AddressInfo]) -> list[str]:
+    def _ordered(self, connection: _TcpConnection, found: Iterable[_AddressInfo]) -> list[str]:
         """Sort the resolver's result. An address on which another attempt still hangs comes last."""
         preferred = _preference_for(connection.host, connection.port).address
         addresses = [_numeric_host(info[4]) for info in found]
         return sorted(addresses, key=lambda address: (self._pending.count(address), address != preferred))
 
     @contextlib.contextmanager
-    def _attempt(self, connection: Connection, address: str, errors: list[Exception]) -> Iterator[None]:
+    def _attempt(self, connection: _TcpConnection, address: str, errors: list[Exception]) -> Iterator[None]:
         """Point the connection at an address. A failure to connect is appended to `errors` instead of being raised."""
         name, connection.host = connection.host, address
         self._connected = None

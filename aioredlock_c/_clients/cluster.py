@@ -16,7 +16,7 @@ from .types import awaitable_reply
 CONNECT_HOOKS = ("redis_connect_func", "valkey_connect_func")  # arguments of connections
 
 
-class Connection(Protocol):
+class _ClusterConnection(Protocol):
     def on_connect(self) -> object: ...
 
 
@@ -57,7 +57,7 @@ class ClusterClient(Protocol):
 
     def get_primaries(self) -> Sequence[ClusterNode]: ...
 
-    def on_connect(self, connection: Connection) -> object: ...
+    def on_connect(self, connection: _ClusterConnection) -> object: ...
 
     def get_nodes(self) -> Sequence[ClusterNode]: ...
 
@@ -132,7 +132,7 @@ def overrides_on_connect(client: ClusterClient) -> bool:
     return not getattr(client.on_connect, "__module__", "").startswith(("redis.", "valkey."))
 
 
-def _connect_hook(client: ClusterClient) -> Callable[[Connection], object]:
+def _connect_hook(client: ClusterClient) -> Callable[[_ClusterConnection], object]:
     """Return a replacement for `client.on_connect` that runs the application's connection setup.
 
     The bound method would keep the client alive. It may also send READONLY, after which a demoted primary no longer
@@ -140,7 +140,7 @@ def _connect_hook(client: ClusterClient) -> Callable[[Connection], object]:
     """
     reference = weakref.ref(client)
 
-    def on_connect(connection: Connection) -> object:
+    def on_connect(connection: _ClusterConnection) -> object:
         owner = reference()
         if owner is not None and overrides_on_connect(owner):
             return owner.on_connect(connection)
@@ -150,7 +150,7 @@ def _connect_hook(client: ClusterClient) -> Callable[[Connection], object]:
             user_hook(connection)
         return result
 
-    async def on_connect_async(connection: Connection) -> None:
+    async def on_connect_async(connection: _ClusterConnection) -> None:
         await awaitable_reply(on_connect(connection))
 
     return on_connect_async if inspect.iscoroutinefunction(client.on_connect) else on_connect

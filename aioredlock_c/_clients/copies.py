@@ -21,8 +21,8 @@ from .redis_py import LIBRARIES, Pool, Sentinel
 from .types import awaitable_reply
 
 
-class _Connection(Protocol):
-    """Here and in `_Pool`, the methods of an asyncio client return awaitables."""
+class _LentConnection(Protocol):
+    """Here and in `_LendingPool`, the methods of an asyncio client return awaitables."""
 
     def send_command(self, *command: object) -> object: ...
 
@@ -31,10 +31,10 @@ class _Connection(Protocol):
     def disconnect(self) -> object: ...
 
 
-class _Pool(Protocol):
+class _LendingPool(Protocol):
     def get_connection(self, *arguments: str) -> object: ...
 
-    def release(self, connection: _Connection) -> object: ...
+    def release(self, connection: _LentConnection) -> object: ...
 
 
 def can_copy(target: object, harmless_patch: str = "") -> bool:
@@ -124,7 +124,7 @@ class Copies:
         """
         arguments = redis_py.get_connection_arguments(pool, str(command[0]))
         send = _send_sync if self._is_sync else _send
-        return await self.run(functools.partial(send, cast(_Pool, pool), arguments, command))
+        return await self.run(functools.partial(send, cast(_LendingPool, pool), arguments, command))
 
 
 async def _result_of(function: Callable[[], object]) -> object:
@@ -132,8 +132,8 @@ async def _result_of(function: Callable[[], object]) -> object:
     return await result if inspect.isawaitable(result) else result
 
 
-def _send_sync(pool: _Pool, arguments: Sequence[str], command: Sequence[object]) -> object:
-    connection = cast(_Connection, pool.get_connection(*arguments))
+def _send_sync(pool: _LendingPool, arguments: Sequence[str], command: Sequence[object]) -> object:
+    connection = cast(_LentConnection, pool.get_connection(*arguments))
     try:
         connection.send_command(*command)
         return connection.read_response()
@@ -144,8 +144,8 @@ def _send_sync(pool: _Pool, arguments: Sequence[str], command: Sequence[object])
             pool.release(connection)
 
 
-async def _send(pool: _Pool, arguments: Sequence[str], command: Sequence[object]) -> object:
-    connection = cast(_Connection, await awaitable_reply(pool.get_connection(*arguments)))
+async def _send(pool: _LendingPool, arguments: Sequence[str], command: Sequence[object]) -> object:
+    connection = cast(_LentConnection, await awaitable_reply(pool.get_connection(*arguments)))
     try:
         await awaitable_reply(connection.send_command(*command))
         return await awaitable_reply(connection.read_response())

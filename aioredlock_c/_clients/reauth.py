@@ -25,7 +25,7 @@ class Token(Protocol):
     def get_value(self) -> str: ...
 
 
-class Pool(Protocol):
+class _TokenReceiver(Protocol):
     """A connection pool, or a node of an asyncio cluster client."""
 
     connection_kwargs: Mapping[str, object]
@@ -50,12 +50,12 @@ def forward_tokens(pool: object) -> None:
         pool.re_auth_callback = functools.partial(_forward, reference, override)
 
 
-def _receives_tokens(pool: object) -> TypeGuard[Pool]:
+def _receives_tokens(pool: object) -> TypeGuard[_TokenReceiver]:
     return hasattr(pool, "re_auth_callback")
 
 
 def _forward(
-    reference: weakref.ref[Pool], override: Callable[[Token], object] | None, token: Token
+    reference: weakref.ref[_TokenReceiver], override: Callable[[Token], object] | None, token: Token
 ) -> object:
     """Notify sessions, then call the pool's method, or the `override` that the application had set on the pool."""
     pool = reference()
@@ -66,7 +66,7 @@ def _forward(
 
 
 def _node_subclass(base: type) -> type:
-    def re_auth_callback(node: Pool, token: Token) -> object:
+    def re_auth_callback(node: _TokenReceiver, token: Token) -> object:
         _notify_sessions(node, token)
         return _call_method(base, node, token)
 
@@ -76,11 +76,11 @@ def _node_subclass(base: type) -> type:
     return _node_subclasses[base]
 
 
-def _call_method(owner: type, pool: Pool, token: Token) -> object:
+def _call_method(owner: type, pool: _TokenReceiver, token: Token) -> object:
     return owner.re_auth_callback(pool, token)  # type: ignore[attr-defined]
 
 
-def _notify_sessions(pool: Pool, token: Token) -> None:
+def _notify_sessions(pool: _TokenReceiver, token: Token) -> None:
     provider = pool.connection_kwargs.get("credential_provider")
     for session in _sessions() if provider is not None else ():
         session.route.reauthenticate(session, provider, (token.try_get("oid"), token.get_value()))

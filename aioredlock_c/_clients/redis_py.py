@@ -363,7 +363,7 @@ class Handshake:
             self.credentials += map(text_of, command[command.index("AUTH") + 1 :])
 
 
-class _Parser(Protocol):
+class _ReplyParser(Protocol):
     def parse_error(self, response: str) -> Exception: ...
 
 
@@ -377,7 +377,7 @@ class _LibraryConnection:
     socket_connect_timeout: float | None
     retry: _Retry
     connection_pool: object  # Sentinel only
-    _parser: _Parser
+    _parser: _ReplyParser
 
 
 class _LibraryAsyncConnection(_LibraryConnection):

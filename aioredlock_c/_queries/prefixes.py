@@ -48,7 +48,7 @@ async def resolve_key(client: Client, name: str | bytes, timeout: float) -> str:
     """
     if not may_rewrite_keys(effective_client(client)):
         return decoded(client, name)
-    backoff = _Backoff(client, timeout)
+    backoff = _RetrySchedule(client, timeout)
     dry_run = DryRun(client, name)
     try:
         if inspect.isawaitable(outcome := dry_run.start()):
@@ -71,7 +71,7 @@ def resolve_key_sync(client: Client, name: str | bytes, timeout: float) -> str:
     """Like `resolve_key`, on the calling thread. Only the client's own timeouts end an attempt."""
     if not may_rewrite_keys(effective_client(client)):
         return decoded(client, name)
-    backoff = _Backoff(client, timeout)
+    backoff = _RetrySchedule(client, timeout)
     dry_run = DryRun(client, name)
     try:
         outcome = dry_run.start()
@@ -97,7 +97,7 @@ async def query_key(client: Client, name: str | bytes, runner: Runner) -> str:
     return decoded(client, name)
 
 
-class _Backoff:
+class _RetrySchedule:
     """Decides whether and when to repeat a failed attempt."""
 
     def __init__(self, client: Client, timeout: float) -> None:

@@ -201,17 +201,17 @@ def send_sync(client: Client, query: Query[T]) -> T:
     return thread_limiter(client, request.node).run(request.send_sync)
 
 
-def _request_for(client: Client, query: Query[T]) -> _Request[T]:
+def _request_for(client: Client, query: Query[T]) -> _CommandRequest[T]:
     verb = query.command[0]
     if may_rewrite_keys(client):
         return _ScriptRequest(client, query)
     node = address_of(client, query.name) if is_cluster(client) else None
     if verb != "EVAL" and (node or (verb == "GET" and redis_py.caches_replies(client))):
-        return _Request(client, query, ("EVAL", _READ_PRIMARY, "1", query.name, verb), node)
-    return _Request(client, query, query.command, node)
+        return _CommandRequest(client, query, ("EVAL", _READ_PRIMARY, "1", query.name, verb), node)
+    return _CommandRequest(client, query, query.command, node)
 
 
-class _Request(Generic[T]):
+class _CommandRequest(Generic[T]):
     """A query as one command.
 
     Attributes:
@@ -272,7 +272,7 @@ class _Request(Generic[T]):
         return self._query.parse(reply)
 
 
-class _ScriptRequest(_Request[T]):
+class _ScriptRequest(_CommandRequest[T]):
     """A query as a call of the `_REWRITTEN` script, which is loaded on demand."""
 
     def __init__(self, client: Client, query: Query[T]) -> None:
@@ -316,7 +316,7 @@ class _ScriptRequest(_Request[T]):
         return [functools.partial(run, 0, "LOAD"), with_key]  # an ACL may forbid the key; a proxy may need it
 
 
-class _VerbatimRequest(_Request[list[str]]):
+class _VerbatimRequest(_CommandRequest[list[str]]):
     """A script whose keys are already resolved. EVAL loads it if EVALSHA fails."""
 
     def __init__(self, client: Client, script: Script, keys: Sequence[str], arguments: Sequence[str]) -> None:

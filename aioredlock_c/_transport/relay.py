@@ -51,7 +51,7 @@ class Relay:
             )
         self.execute_command = execute
         self._route = RelayRoute(execute, retries)
-        self._pool = _Pool()
+        self._pool = _RelayPool()
 
     @property
     def connection_pool(self) -> object:
@@ -59,7 +59,7 @@ class Relay:
         return self._pool
 
 
-class _Pool:
+class _RelayPool:
     connection_class = None  # read from every pool
 
 

@@ -23,11 +23,11 @@ DefaultT = TypeVar("DefaultT")
 SkippedT_co = TypeVar("SkippedT_co", covariant=True)
 
 
-class _Options(CommonOptions, total=False):
+class _SyncOptions(CommonOptions, total=False):
     on_lost: Callable[[Lock, LockLostError], object] | None
 
 
-class _Decorator(Protocol[SkippedT_co]):
+class _SyncDecorator(Protocol[SkippedT_co]):
     """Keeps a function's parameters, and adds the result of a skipped call to its return type."""
 
     def __call__(self, function: Callable[P, ResultT], /) -> Callable[P, ResultT | SkippedT_co]: ...
@@ -40,8 +40,8 @@ def locked(
     *,
     skip: Literal[False] = False,
     at_least: Seconds | None = None,
-    **options: Unpack[_Options],
-) -> _Decorator[Never]: ...
+    **options: Unpack[_SyncOptions],
+) -> _SyncDecorator[Never]: ...
 @overload
 def locked(
     redis: SyncClient | Callable[[], SyncClient],
@@ -49,8 +49,8 @@ def locked(
     *,
     skip: bool,
     at_least: Seconds | None = None,
-    **options: Unpack[_Options],
-) -> _Decorator[None]: ...
+    **options: Unpack[_SyncOptions],
+) -> _SyncDecorator[None]: ...
 @overload
 def locked(
     redis: SyncClient | Callable[[], SyncClient],
@@ -59,8 +59,8 @@ def locked(
     skip: bool,
     default: DefaultT,
     at_least: Seconds | None = None,
-    **options: Unpack[_Options],
-) -> _Decorator[DefaultT]: ...
+    **options: Unpack[_SyncOptions],
+) -> _SyncDecorator[DefaultT]: ...
 def locked(
     redis: SyncClient | Callable[[], SyncClient],
     key: Key,
@@ -68,8 +68,8 @@ def locked(
     skip: bool = False,
     default: object = None,
     at_least: Seconds | None = None,
-    **options: Unpack[_Options],
-) -> _Decorator[object]:
+    **options: Unpack[_SyncOptions],
+) -> _SyncDecorator[object]:
     """Decorate a function so that each call holds a `Lock`.
 
     The lock's name can depend on the arguments of the call::

@@ -8,7 +8,7 @@ from ..._holds.operation import Batch
 from ..._log import log
 from ..._session.renewal import preconditions
 from ..._session.silence import wait_for_reply
-from .reader_set import NO_UUID, ReaderSet, Request
+from .reader_set import NO_UUID, ReaderRequest, ReaderSet
 
 
 class RelatedHold(InnerHold):
@@ -67,7 +67,7 @@ class ReaderHold(RelatedHold):
     reader_id: str
     readers: ReaderSet
     _may_be_member = False
-    _leaving: Request | None = None
+    _leaving: ReaderRequest | None = None
 
     async def enter(self, own_uuid: str | None, lease: float) -> bool:
         """Join the set of readers, unless somebody else holds the writer's key.
@@ -79,7 +79,7 @@ class ReaderHold(RelatedHold):
         if self.session is None:  # it has ended
             return False
         self.readers.session, self._may_be_member = self.session, True
-        request = self.readers.submit(Request("ENTER", self.reader_id, own_uuid or NO_UUID))
+        request = self.readers.submit(ReaderRequest("ENTER", self.reader_id, own_uuid or NO_UUID))
         await request.finished.wait()
         if isinstance(request.outcome, Exception):
             raise request.outcome
@@ -114,7 +114,7 @@ class ReaderHold(RelatedHold):
     async def _check_membership(self) -> None:
         """The reply to LEAVE would prove nothing: a writer or a retry may have removed the ID."""
         if self.remaining() > 0:
-            check = self.readers.submit(Request("CHECK", self.reader_id))
+            check = self.readers.submit(ReaderRequest("CHECK", self.reader_id))
             await wait_for_reply(check.finished, CLEANUP_TIMEOUT, self.readers.session._silent_for)
             if not isinstance(check.outcome, bool):
                 log.warning(
@@ -146,4 +146,4 @@ class ReaderHold(RelatedHold):
         preconditions.pop(self.value, None)
         if self._may_be_member:
             self._may_be_member = False
-            self._leaving = self.readers.submit(Request("LEAVE", self.reader_id))
+            self._leaving = self.readers.submit(ReaderRequest("LEAVE", self.reader_id))

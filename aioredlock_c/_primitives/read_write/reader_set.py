@@ -35,7 +35,7 @@ class Member(Protocol):
 
 
 @dataclass
-class Request:
+class ReaderRequest:
     """A change or a check of one reader's membership.
 
     Attributes:
@@ -66,7 +66,7 @@ class ReaderSet:
         self._client, self._keys = client, (writer_key, readers_key)
         self._subject = f"lock {writer_key!r}"
         self.turns, self.gates = Turnstile(), Turnstile()
-        self._queue: list[Request] = []
+        self._queue: list[ReaderRequest] = []
         self.sender = Sender()
         self._members: dict[str, tuple[weakref.ref[Member], float]] = {}  # with their leases in seconds
         self._timer: clock.Timer | None = None
@@ -74,7 +74,7 @@ class ReaderSet:
 
     # ---- requests ----
 
-    def submit(self, request: Request) -> Request:
+    def submit(self, request: ReaderRequest) -> ReaderRequest:
         """Send a request soon, and return it."""
         if request.verb == "LEAVE":
             self._unwatch(request.reader_id)
@@ -112,7 +112,7 @@ class ReaderSet:
         elif self._queue:
             self._start_sender()
 
-    def _finish(self, request: Request, outcome: bool | Exception) -> None:
+    def _finish(self, request: ReaderRequest, outcome: bool | Exception) -> None:
         request.outcome = outcome
         request.attempts += 1
         request.finished.set()
@@ -123,7 +123,7 @@ class ReaderSet:
         elif request.verb == "LEAVE" and isinstance(outcome, Exception) and is_transient(outcome):
             clock.Timer(self.sender.loop, LEAVE_RETRY_DELAY, functools.partial(self._retry, request))
 
-    def _retry(self, request: Request) -> None:
+    def _retry(self, request: ReaderRequest) -> None:
         if request.attempts < LEAVE_ATTEMPTS and not self.session._ended:
             self.submit(request)
 
@@ -163,4 +163,4 @@ class ReaderSet:
         for reader_id, (_, lease) in self._members.items():
             self._schedule_check(lease)
             if reader_id not in pending:
-                self.submit(Request("CHECK", reader_id))
+                self.submit(ReaderRequest("CHECK", reader_id))

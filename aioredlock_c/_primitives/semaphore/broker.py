@@ -23,7 +23,7 @@ from .board import MAX_CLAIM, Board, Demand
 from .claims import Claims
 from .hold import PermitHold
 from .permits import Permits
-from .requests import Refusal, Request, Requests
+from .requests import PermitRequest, PermitRequests, Refusal
 from .search import MAX_GUESSES, Search
 from .sweep import Sweep
 
@@ -57,7 +57,7 @@ class Broker:
         self.board, self._pool = board, pool  # see `PerLoop`
         self._error: Exception | None = None  # of the lock connection, until a script gets a reply
         self._id = os.urandom(8).hex()
-        self._requests, self._claims = Requests(), Claims()
+        self._requests, self._claims = PermitRequests(), Claims()
         self._search = Search(board.permits.limit, self._requests, self._claims, self)
         self._sweep: Sweep | None = None
         self._registered = Demand(0, 0, 0)  # what the server has, less the offers since
@@ -75,7 +75,7 @@ class Broker:
         """The transient error that keeps the requests from getting permits, if any."""
         return self._error or self._search.error
 
-    def needs_answer(self, request: Request) -> bool:
+    def needs_answer(self, request: PermitRequest) -> bool:
         """Tell whether a request has neither an outcome nor been told to wait."""
         return self._requests.needs_answer(request)
 
@@ -88,7 +88,7 @@ class Broker:
         session = self.awaited_session()
         return 0.0 if session is None else session._silent_for()
 
-    def submit(self, request: Request) -> None:
+    def submit(self, request: PermitRequest) -> None:
         """Find a permit for a request, or answer that there is none at present."""
         self._search.session = self.board.open_session() or self._search.session
         self.board.limit_claims(request.permits)
@@ -101,21 +101,21 @@ class Broker:
             self._search.guess()
         self.search_changed()
 
-    def new_bell(self, request: Request) -> KeyHold:
+    def new_bell(self, request: PermitRequest) -> KeyHold:
         """Create the hold for which a caller waits in the engine. Without a board, the first permit serves."""
         if self._sweep is not None:
             return self._search.new_hold(request, 1)
         permits = request.permits
         return InnerHold.of(Mutex(permits.client, permits.name, self.board.bell_key, _BELL_OPTIONS), None)
 
-    def bell_acquired(self, request: Request, bell: KeyHold) -> None:
+    def bell_acquired(self, request: PermitRequest, bell: KeyHold) -> None:
         """Release the board's bell again, or end the request if the bell is a permit."""
         if isinstance(bell, PermitHold):
             self._search.deliver(bell, request)
         else:
             bell.abandon()
 
-    def withdraw(self, request: Request) -> None:
+    def withdraw(self, request: PermitRequest) -> None:
         """Forget a request."""
         self._requests.discard(request)
         if self._sender.is_usable():
@@ -211,7 +211,7 @@ class Broker:
     def _queued(self) -> int:
         return min(self._search.shortfall(), self._requests.blocking, MAX_OFFERS)
 
-    def _unanswered(self) -> list[Request]:
+    def _unanswered(self) -> list[PermitRequest]:
         """Return the requests that need an answer and that the attempts in progress will not satisfy."""
         return self._requests.unanswered(skip=len(self._search.attempts))
 

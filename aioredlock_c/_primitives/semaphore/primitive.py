@@ -26,7 +26,7 @@ from .board import Board
 from .broker import BOARD_TICK, Broker, broker_of
 from .hold import PermitHold
 from .permits import MAX_WITHOUT_BOARD, Cursor, Permits
-from .requests import FinishedError, Refusal, Request
+from .requests import FinishedError, PermitRequest, Refusal
 
 
 class AnyPermit(Primitive[KeyHold]):
@@ -85,7 +85,7 @@ class AnyPermit(Primitive[KeyHold]):
 async def _acquire_through_broker(permits: Permits, cursor: Cursor, wait: WaitPolicy) -> KeyHold | None:
     """Like `AnyOf.acquire`."""
     deadline, tally = Deadline(wait), Tally(permits.client)
-    request = Request(permits, cursor, blocking=wait.limit is not WaitLimit.ONE_ATTEMPT)
+    request = PermitRequest(permits, cursor, blocking=wait.limit is not WaitLimit.ONE_ATTEMPT)
     try:
         hold = await _request(broker_of(permits), request, deadline)
         if hold is None:
@@ -98,7 +98,7 @@ async def _acquire_through_broker(permits: Permits, cursor: Cursor, wait: WaitPo
         tally.end()  # the engine counts the hold
 
 
-async def _request(broker: Broker, request: Request, deadline: Deadline) -> PermitHold | None:
+async def _request(broker: Broker, request: PermitRequest, deadline: Deadline) -> PermitHold | None:
     try:
         await _wait_for_outcome(broker, request, deadline)
         outcome = request.outcome or broker.error or Refusal.FULL
@@ -118,14 +118,14 @@ async def _request(broker: Broker, request: Request, deadline: Deadline) -> Perm
     return None
 
 
-async def _confirm_full(broker: Broker, request: Request) -> None:
+async def _confirm_full(broker: Broker, request: PermitRequest) -> None:
     """Raise the engine's error if the server grants no locks now. The board may then count waiters as holders."""
     bell = broker.new_bell(request)
     await bell.acquire(ONE_ATTEMPT)
     bell.abandon()
 
 
-async def _wait_for_outcome(broker: Broker, request: Request, deadline: Deadline) -> None:
+async def _wait_for_outcome(broker: Broker, request: PermitRequest, deadline: Deadline) -> None:
     """Return when the request has its outcome or the wait has ended."""
     await _ask(broker, request, deadline)
     while request.outcome is None and deadline.time_left() > 0:
@@ -138,7 +138,7 @@ async def _wait_for_outcome(broker: Broker, request: Request, deadline: Deadline
             await _ask(broker, request, deadline)
 
 
-async def _ask(broker: Broker, request: Request, deadline: Deadline) -> None:
+async def _ask(broker: Broker, request: PermitRequest, deadline: Deadline) -> None:
     """Submit the request and wait for the answer. Raises the client's error if the server is silent."""
     permits = request.permits
     deadline.ensure_open(permits.client, permits.name)
@@ -151,7 +151,7 @@ async def _ask(broker: Broker, request: Request, deadline: Deadline) -> None:
         raise error
 
 
-async def _wait_for_bell(broker: Broker, request: Request, deadline: Deadline) -> bool:
+async def _wait_for_bell(broker: Broker, request: PermitRequest, deadline: Deadline) -> bool:
     """Wait in the engine, which keeps the connection for offers, and handles the timeout, outages and `aclose()`.
 
     Returns:

@@ -33,7 +33,7 @@ class FinishedError(Exception):
 
 
 @dataclass(eq=False, slots=True)
-class Request:
+class PermitRequest:
     """One call of `acquire()`.
 
     Attributes:
@@ -49,7 +49,7 @@ class Request:
     bell: KeyHold | None = None
 
 
-class Requests:
+class PermitRequests:
     """The requests that have no outcome yet.
 
     Attributes:
@@ -58,14 +58,14 @@ class Requests:
 
     def __init__(self) -> None:
         self.blocking = 0
-        self._all: OrderedDict[Request, None] = OrderedDict()
-        self._by_lease: dict[Lease, OrderedDict[Request, None]] = {}
-        self._unanswered: OrderedDict[Request, None] = OrderedDict()
+        self._all: OrderedDict[PermitRequest, None] = OrderedDict()
+        self._by_lease: dict[Lease, OrderedDict[PermitRequest, None]] = {}
+        self._unanswered: OrderedDict[PermitRequest, None] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._all)
 
-    def add(self, request: Request) -> None:
+    def add(self, request: PermitRequest) -> None:
         """Append a request. One that is present keeps its place, and needs another answer."""
         if request not in self._all:
             self._all[request] = None
@@ -74,7 +74,7 @@ class Requests:
         request.answered.clear()
         self._unanswered[request] = None
 
-    def discard(self, request: Request) -> None:
+    def discard(self, request: PermitRequest) -> None:
         """Remove a request."""
         if request in self._all:
             del self._all[request]
@@ -85,25 +85,25 @@ class Requests:
             if not self._by_lease[lease]:
                 del self._by_lease[lease]
 
-    def served_by(self, position: int) -> Request:
+    def served_by(self, position: int) -> PermitRequest:
         """Return a request with the lease that is needed once so many older requests have been served."""
         skip = position % len(self._all) if len(self._by_lease) > 1 else 0
         return next(itertools.islice(self._all, skip, None))
 
-    def oldest_with(self, lease: Lease) -> Request | None:
+    def oldest_with(self, lease: Lease) -> PermitRequest | None:
         """Return the request that gets the next permit with this lease."""
         return next(iter(self._by_lease.get(lease, ())), None)
 
-    def needs_answer(self, request: Request) -> bool:
+    def needs_answer(self, request: PermitRequest) -> bool:
         """Tell whether a request has neither an outcome nor been told to wait."""
         return request in self._unanswered
 
-    def unanswered(self, skip: int = 0) -> list[Request]:
+    def unanswered(self, skip: int = 0) -> list[PermitRequest]:
         """Return those that need an answer, except among the `skip` oldest requests."""
         oldest = set(itertools.islice(self._all, skip)) if self._unanswered else set()
         return [request for request in self._unanswered if request not in oldest]
 
-    def turn_down(self, request: Request, outcome: Exception | Refusal) -> None:
+    def turn_down(self, request: PermitRequest, outcome: Exception | Refusal) -> None:
         """Let a blocking request wait, and end any other with `outcome`."""
         if request.blocking:
             self._unanswered.pop(request, None)
@@ -116,7 +116,7 @@ class Requests:
         while self._all:
             self.finish(next(iter(self._all)), error)
 
-    def finish(self, request: Request, outcome: PermitHold | Exception | Refusal) -> None:
+    def finish(self, request: PermitRequest, outcome: PermitHold | Exception | Refusal) -> None:
         """End a request."""
         self.discard(request)
         request.outcome = outcome

@@ -15,7 +15,7 @@ from ..._session.session import Session
 from .board import FREE, UNKNOWN
 from .claims import Claims
 from .hold import PermitHold, Reporter
-from .requests import Lease, Request, Requests, lease_of
+from .requests import Lease, PermitRequest, PermitRequests, lease_of
 
 GUESS_RANGE = 1024  # permits; each one that is ever used may leave a key of fence()
 MAX_GUESSES = 16  # permits that are tried or held without the board's knowledge
@@ -53,7 +53,7 @@ class Search:
         board_is_full: The latest script said so. A guess could only take a permit that is offered to others.
     """
 
-    def __init__(self, limit: int, requests: Requests, claims: Claims, supervisor: Supervisor) -> None:
+    def __init__(self, limit: int, requests: PermitRequests, claims: Claims, supervisor: Supervisor) -> None:
         self._limit, self._requests, self._claims = limit, requests, claims
         self._supervisor_ref = weakref.ref(supervisor)  # a cycle would keep the application's client alive
         self.attempts: dict[int, _Acquire] = {}
@@ -154,14 +154,14 @@ class Search:
         """Return the session of the attempt that has been unanswered for longest, if any."""
         return next((acquire.hold.session for acquire in self.attempts.values()), None)
 
-    def new_hold(self, request: Request, number: int) -> PermitHold:
+    def new_hold(self, request: PermitRequest, number: int) -> PermitHold:
         """Create a hold with the lease that a request needs."""
         mutex = request.permits.mutex(number)
         hold = PermitHold(mutex.client, mutex.name, mutex.server_key, mutex.options, None)
         hold.number, hold.reporter, hold.internal_wait = number, self._supervisor, True
         return hold
 
-    def deliver(self, hold: PermitHold, request: Request) -> None:
+    def deliver(self, hold: PermitHold, request: PermitRequest) -> None:
         """End a request with a permit that has just been acquired."""
         self.error, hold.redis = None, request.permits.client
         self._claims.acquired(hold.number, hold)
@@ -202,7 +202,7 @@ class Search:
             return
         self._supervisor.search_changed()
 
-    def _on_reply(self, hold: PermitHold, request: Request, *, waited: bool) -> None:
+    def _on_reply(self, hold: PermitHold, request: PermitRequest, *, waited: bool) -> None:
         self.error, self.replied_at = None, clock.monotonic()
         if hold.acquired:
             self.deliver(hold, request)

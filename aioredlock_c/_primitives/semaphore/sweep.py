@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from .claims import Claims
 from .permits import Permits
-from .requests import Refusal, Request, Requests
+from .requests import PermitRequest, PermitRequests, Refusal
 from .search import Search
 
 MAX_ATTEMPTS = 1000  # at a time
@@ -16,10 +16,12 @@ MAX_ATTEMPTS = 1000  # at a time
 class Sweep:
     """Passes over the permits. The search then waits for those in use, so a full semaphore needs no further pass."""
 
-    def __init__(self, permits: Permits, requests: Requests, claims: Claims, search: Search) -> None:
+    def __init__(self, permits: Permits, requests: PermitRequests, claims: Claims, search: Search) -> None:
         self._permits, self._requests, self._claims, self._search = permits, requests, claims, search
         self._numbers: Iterator[int] | None = None  # what is left of the current pass
-        self._asking: set[Request] = set()  # those that are older than the current pass, and so can trust it
+        self._asking: set[PermitRequest] = (
+            set()
+        )  # those that are older than the current pass, and so can trust it
         self._advancing = False
 
     def advance(self) -> None:
