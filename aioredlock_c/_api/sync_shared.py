@@ -16,12 +16,14 @@ from .._options import WaitPolicy
 from .._portal.call import Call
 from .._portal.thread import on_io_thread, submit
 from .._primitives.base import Primitive
-from .._primitives.semaphore.any_of import AnyOf
 from .._queries.prefixes import may_rewrite_keys
 from . import holding
 from .hold_table import Entry, HoldT
 from .shared_base import SharedBase
 from .sync_base import resolve
+
+if TYPE_CHECKING:  # the reentrant locks do not load the semaphore
+    from .._primitives.semaphore.any_of import AnyOf
 
 HandleT = TypeVar("HandleT", bound=SignalGuard)
 

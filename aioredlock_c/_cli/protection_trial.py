@@ -73,8 +73,8 @@ async def try_protection(scratch: Scratch, replicas: int) -> Finding | None:
 
     if is_legacy:
         message = (
-            f"this user may access only the key {LEGACY_TERM_KEY.decode()}, and so gets the weaker protection of "
-            "version 0.3, which does not cover replicas that move between primaries"
+            "this user may access only the key arl-term, and so gets the weaker protection of version 0.3, "
+            "which does not cover replicas that move between primaries"
         )
         return Finding("protection", Status.WARNING, message, _ALLOW_KEYS, replicas=replicas)
     return await _legacy_limitation(scratch, legacy_key, replicas)

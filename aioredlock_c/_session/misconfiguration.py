@@ -75,8 +75,8 @@ async def compare_settings(
     if link.term_key == LEGACY_TERM_KEY:
         _warn_once(
             client(),
-            f"this user may access only the key {LEGACY_TERM_KEY.decode()}, so protect_locks() does not cover "
-            f"replicas that move between primaries. Allow ~{TERM_KEY_PATTERN}",
+            "this user may access only the key arl-term, so protect_locks() does not cover replicas that move "
+            f"between primaries. Allow ~{TERM_KEY_PATTERN}",
         )
         return
     mine = f"replicas={protection.replicas}, grace={float(protection.grace)}"

@@ -43,8 +43,10 @@ def package(request: pytest.FixtureRequest) -> str:
 def test_an_import_loads_only_the_plain_locks(package: str) -> None:
     loaded = json.loads(run("package.Lock, dir(package); print(json.dumps([*loaded()]))", package))
     assert f"{package}.lock" in loaded
-    unwanted = ("._cli", "testing", "_memory_store", "decorator", "reentrant", "semaphore", "watching")
-    assert [name for name in loaded if any(word in name for word in (*unwanted, "permit", "reader"))] == []
+    unwanted = ("._cli.", "testing", "_memory_store", "decorator", "reentrant", "semaphore", "watching")
+    assert [
+        name for name in loaded if any(word in name for word in (*unwanted, "all_of", "read_write"))
+    ] == []
 
 
 @pytest.mark.parametrize(("name", "other"), [("RLock", "semaphore"), ("Semaphore", "reentrant")])
@@ -143,7 +145,7 @@ def test_a_fork_during_another_threads_first_use(package: str) -> None:
 
         class Finder:
             def find_spec(self, name, path, target=None):
-                if name.endswith("reentrant_base"):
+                if name.endswith("_primitives.reentrant"):
                     importing.set()
 
         def pause(frame, event, argument):
