@@ -24,7 +24,7 @@ from .findings import Finding, Status
 from .node import Reply, expect, is_not_served
 from .scratch import Scratch
 
-# A lock's first WAIT, as in `arl_engine_usual_wait_timeout` of src/core/data.h.
+# A lock's first WAIT, as in `arl_engine_usual_replica_timeout` of src/core/data.h.
 MAX_WAIT_TIMEOUT, WAITS_PER_SOCKET_TIMEOUT = 0.5, 4
 WAIT_SAMPLES = 3  # all must succeed, so that one lucky acknowledgement does not hide a varying lag
 
