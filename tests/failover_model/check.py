@@ -15,10 +15,12 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 MODEL = Path(__file__).with_name("failover.pml")
 MAX_MEMORY_MB = 1500
+JOBS = 2  # searches at a time; each may use MAX_MEMORY_MB
 MAX_DEPTH = 4_000_000
 SAFE, TWO_HOLDERS, INCOMPLETE = "safe", "two holders", "incomplete"
 
@@ -129,10 +131,13 @@ def main() -> int:
         parser.error(f"unknown variants: {' '.join(unknown)}")
     if shutil.which("spin") is None:
         parser.error("spin is not installed")
-    passed = 0
-    for name in names:
+
+    def passes(name: str) -> bool:
         with tempfile.TemporaryDirectory() as folder:
-            passed += trace(name, Path(folder)) if options.trace else check(name, Path(folder), options.depth)
+            return trace(name, Path(folder)) if options.trace else check(name, Path(folder), options.depth)
+
+    with ThreadPoolExecutor(1 if options.trace else JOBS) as pool:
+        passed = sum(pool.map(passes, names))
     print(f"{passed} of {len(names)} variants as expected")
     return passed < len(names)
 
