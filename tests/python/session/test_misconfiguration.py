@@ -90,6 +90,7 @@ def test_values_that_differ_from_the_previous_client(server, warnings_of):
     assert warnings_of(server, {"replicas": 0, "grace": 20}) == []
 
 
+@pytest.mark.slow
 def test_too_few_replicas_for_the_connected_servers(any_server, warnings_of):
     with replicated(any_server.kind) as (primary, _):
         assert warnings_of(primary, {"replicas": 1}) == []

@@ -257,6 +257,7 @@ def test_a_unix_socket_with_an_abstract_name(any_server: Server, key: str) -> No
         asyncio.run(main())  # uvloop knows no such names
 
 
+@pytest.mark.slow
 def test_stall_limit_0_turns_it_off(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -139,6 +139,7 @@ def test_waiters_poll_instead_of_joining_a_queue_that_would_skip_them(proxy, kin
     assert logged(caplog) == {("INFO", "no queue on the server")}
 
 
+@pytest.mark.slow
 def test_a_proxy_that_disconnects_on_sharded_pub_sub(cluster, names):
     with Serverless(cluster, fatal={"SSUBSCRIBE", "SPUBLISH"}) as proxy:
         assert asyncio.run(hand_off(proxy.port, CLUSTER_CLIENTS[0], names[:1])) == [False]
