@@ -45,7 +45,7 @@ static void mark_retired(struct arl_engine *engine, struct arl_waitq *queue, str
     token->state = ARL_TOKEN_RETIRED;
     token->next_at = now;
     memset(&token->retired, 0, sizeof(token->retired));
-    token->retired.repeat_at = ARL_NEVER;
+    token->retired.repeat_at = token->retired.valid_until = ARL_NEVER;
     token->retired.resume = ARL_RESUME_AFTER_ANY;
     token->retired.class = ARL_CLASS_RELEASE;
     arl_retire_postpone_expiry(token, now);
@@ -64,6 +64,7 @@ struct arl_token *arl_retire(struct arl_engine *engine, struct arl_waitq *queue,
     bool leased = token->state == ARL_TOKEN_HELD;
     mark_retired(engine, queue, token, now);
     if (leased) { /* the lease is more exact: it may be nearly over, or extended far beyond the TTL */
+        token->retired.valid_until = queue->lease.valid_until;
         token->retired.expires_by = arl_ns_add(now, arl_lease_max_key_ttl(&queue->lease, now));
         token->retired.forget_at = arl_ns_max(token->retired.forget_at, token->retired.expires_by);
     }
@@ -242,10 +243,12 @@ static void resume_waiters(struct arl_engine *engine, struct arl_token *token, b
 
 /* Reports the result of the release; `value` is a reply to RELEASE. Only the first reply can report a
  * loss. */
-static void report_result(struct arl_engine *engine, struct arl_token *token, int64_t value)
+static void report_result(struct arl_engine *engine, struct arl_token *token, int64_t value, arl_ns now)
 {
     token->retired.early_retry = ARL_EARLY_RETRY_OFF;
-    bool lost = value != 1 && !token->retired.may_be_released && !engine->settings.repeats;
+    /* The lease was valid at the release, and K may have expired while the server rejected it. */
+    bool expired = token->retired.errors > 0 && now >= token->retired.valid_until;
+    bool lost = value != 1 && !expired && !token->retired.may_be_released && !engine->settings.repeats;
     enum arl_reason reason = value == 0 ? ARL_TAKEN : ARL_DELETED;
     engine->status.lost += lost && token->retired.was_held;
     token->retired.was_held = false;
@@ -260,7 +263,7 @@ static void on_release_reply(struct arl_engine *engine, struct arl_token *token,
     if (token->retired.has_successor && !followed && token->channel != 0)
         token->next_at = now; /* no TRY followed, so a LEAVE must serve the queue */
     token->retired.release_first = token->retired.has_successor = false;
-    report_result(engine, token, value);
+    report_result(engine, token, value, now);
     if (token->retired.resume == ARL_RESUME_AFTER_ANY)
         resume_waiters(engine, token, false, now);
     else if (value == 1 && token->retired.resume == ARL_RESUME_NOW && token->retired.errors > 0)
@@ -274,7 +277,7 @@ static void on_leave_reply(struct arl_engine *engine, struct arl_token *token, i
         token->next_at = now;
         return;
     }
-    report_result(engine, token, 2 - (value < 0 ? -value : value));
+    report_result(engine, token, 2 - (value < 0 ? -value : value), now);
     resume_waiters(engine, token, value < 0, now);
 }
 

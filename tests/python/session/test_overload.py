@@ -10,6 +10,7 @@ import redis
 from support import fixtures
 from support.proxied import connect_locks, proxy_before, via
 from support.proxy import Proxy
+from support.scripted_server import GOOD, Pause, ScriptedServer
 from support.waiting import aeventually, iterations
 
 from aioredlock_c import Lock, Redisson, Relay, stats, sync, watch_locks
@@ -139,6 +140,28 @@ def test_releases_end_when_the_key_has_expired(run, own_server):
         await aeventually(session._is_idle)
 
     run(main, own_server)
+
+
+@pytest.mark.wall_clock
+def test_a_key_that_expires_while_its_release_is_rejected_is_no_loss(run):
+    """The late grant makes the engine keep trying for half a second after the key has expired."""
+
+    def script(asked):
+        if asked.verb == "TRY":
+            return [Pause(0.5), GOOD["TRY"]]
+        if asked.verb != "RELEASE":
+            return GOOD[asked.verb]
+        has_expired = asked.at > server.of("TRY")[0].at + 1.2
+        return b":-1\r\n" if has_expired else b"-NOREPLICAS Not enough good replicas to write.\r\n"
+
+    async def main(client):
+        lock = Lock(client, "job", timeout=1.2)
+        assert await lock.acquire()
+        await lock.release()
+        assert stats(client)["lost"] == 0
+
+    with ScriptedServer(script) as server:
+        run(main, server)
 
 
 @pytest.mark.wall_clock
