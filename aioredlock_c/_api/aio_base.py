@@ -93,7 +93,7 @@ async def release_hold(hold: BaseHold) -> None:
         holding.report_release(hold)
 
 
-class BaseLock(_core.Lock):
+class BaseLock(_core.CoreLock):
     """The base class of `Lock` and `Redisson`, for `isinstance()` checks and type annotations.
 
     Do not instantiate it. Names that start with `_arl_` are reserved; subclasses may use any others.
@@ -113,8 +113,8 @@ class BaseLock(_core.Lock):
         def _arl_hold(self) -> KeyHold: ...
 
     else:
-        __aenter__ = CoroutineMethod(_core.Lock.__aenter__)
-        __aexit__ = CoroutineMethod(_core.Lock.__aexit__)
+        __aenter__ = CoroutineMethod(_core.CoreLock.__aenter__)
+        __aexit__ = CoroutineMethod(_core.CoreLock.__aexit__)
 
     def ensure_held(self, seconds: Seconds | None = None) -> None:
         """Raise an exception unless the lock is held.

@@ -22,7 +22,7 @@ _NOT_REENTRANT = (
     "The lock is not reentrant: release it first, or use RLock with the same client in both places"
 )
 
-_Hold: TypeAlias = _core.Hold[Client, Session]
+_Hold: TypeAlias = _core.CoreHold[Client, Session]
 
 
 def check_self_wait(

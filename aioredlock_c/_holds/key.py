@@ -55,7 +55,7 @@ class Mutex:
     options: _core.Options
 
 
-class KeyHold(_core.Hold[Client, Session], BaseHold):
+class KeyHold(_core.CoreHold[Client, Session], BaseHold):
     """One acquisition of one key. The C base must come first: it implements the lease, the release and `abandon`.
 
     Attributes:

@@ -22,7 +22,7 @@ from .._background.loop import BackgroundLoop
 from .._compat import greenlets, threads
 from .._compat.cpython import leak, start_thread
 from .._compat.event_loop import SelectorWrapper, report, start_task
-from .._core import Session, _answer_knocks, _fork_generation, _open_gate, _read_shared, _sessions
+from .._core import CoreSession, _fork_generation, _on_wakeup, _open_wakeup, _read_shared, _sessions
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVarTuple, Unpack
@@ -73,7 +73,7 @@ class IOThread:
         )
         if cooperative is None:
             self.loop = BackgroundLoop(self._selector, native=True)
-            self.loop.call_soon(self._open_gate)
+            self.loop.call_soon(self._open_wakeup)
         else:
             self._selector = threads.HidingSelector(self._selector)
             self.loop = BackgroundLoop(self._selector, native=False)
@@ -124,12 +124,12 @@ class IOThread:
         if self._thread is not None and not self.is_current():
             self._thread.join(_process.JOIN_TIMEOUT)
 
-    def _open_gate(self) -> None:
+    def _open_wakeup(self) -> None:
         """Let calling threads wake this one without Python code: see src/python/caller.h."""
         with contextlib.suppress(OSError):  # without descriptors, every operation runs on this thread
-            knocker, door = self._knocker_and_door = greenlets.native_socket_pair()
-            self.loop.add_reader(door, _answer_knocks)
-            if (shared := _open_gate(self.loop, knocker.fileno(), door.fileno())) >= 0:
+            sender, receiver = self._wakeup_sockets = greenlets.native_socket_pair()
+            self.loop.add_reader(receiver, _on_wakeup)
+            if (shared := _open_wakeup(self.loop, sender.fileno(), receiver.fileno())) >= 0:
                 self.loop.add_reader(shared, _read_shared)
 
     def _on_select_error(self, cause: Exception) -> None:
@@ -223,10 +223,12 @@ async def _drain(done: greenlets.Latch) -> None:
     done.release()
 
 
-def _has_pending_commands(session: Session) -> bool:
+def _has_pending_commands(session: CoreSession) -> bool:
     # A release may have returned before its LEAVE, which grants the lock to the next waiter, has been sent.
     return (
-        session._is_busy() or session._owes_release() or (session._connecting and session._needs_connection())
+        session._is_busy()
+        or session._has_pending_release()
+        or (session._connecting and session._needs_connection())
     )
 
 

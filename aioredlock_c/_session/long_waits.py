@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TypeVar
 
 from .._clients.types import Client
-from .._core import Hold
+from .._core import CoreHold
 from .._log import log, printable
 from .._queries.queries import PTTL_NO_EXPIRY, server_key_ttl
 
@@ -29,7 +29,7 @@ class LongWaits:
     def __init__(self) -> None:
         self._known: set[str] = set()  # keys that were logged, or are being checked
 
-    async def check(self, holds: Sequence[Hold[Client, SessionT]]) -> None:
+    async def check(self, holds: Sequence[CoreHold[Client, SessionT]]) -> None:
         """Ask for the TTL of each key, one after the other so that the client's pool stays available."""
         for hold in {hold.server_key: hold for hold in holds}.values():
             if hold.waiting and hold.server_key not in self._known:
@@ -40,7 +40,7 @@ class LongWaits:
                     self._known.discard(hold.server_key)
 
 
-async def _has_no_ttl(hold: Hold[Client, SessionT]) -> bool:
+async def _has_no_ttl(hold: CoreHold[Client, SessionT]) -> bool:
     try:
         return await server_key_ttl(hold.redis, hold.server_key) == PTTL_NO_EXPIRY
     except Exception as error:  # the wait itself reports what concerns the caller

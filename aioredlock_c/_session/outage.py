@@ -18,7 +18,7 @@ from .._clients.errors import (
 )
 from .._compat import clock
 from .._compat.event_loop import backoff, jitter
-from .._core import Session
+from .._core import CoreSession
 from .._log import log, printable
 from .._state import PerPool
 from .._transport.base import Route
@@ -43,7 +43,7 @@ class Outage:
         error: The latest failure of the current outage.
     """
 
-    def __init__(self, session: Session, route: Route) -> None:
+    def __init__(self, session: CoreSession, route: Route) -> None:
         self._session = session
         self._route = route
         self.error: Exception | None = None

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from .._background.loop import BackgroundLoop
 from .._compat import clock
 from .._compat.event_loop import jitter, timeout
-from .._core import Session
+from .._core import CoreSession
 from .._log import log
 from .._transport.base import Route
 from .._transport.resp import ErrorReply, Link, pipeline
@@ -42,7 +42,7 @@ preconditions: dict[bytes, Sequence[object]] = {}
 
 @dataclass(frozen=True)
 class Lease:
-    """An overdue lease, created by `Session._take_overdue`."""
+    """An overdue lease, created by `CoreSession._take_overdue`."""
 
     key: bytes
     value: bytes  # of the key on the server
@@ -67,7 +67,7 @@ class BarrierReplies(NamedTuple):
 NO_BARRIER = BarrierReplies(acknowledged=0, term_ms=-1)
 
 
-async def renew_while_blocked(session: Session) -> None:
+async def renew_while_blocked(session: CoreSession) -> None:
     """Renew overdue leases until the session's loop runs again or nothing is left to renew."""
     route: Route = session.route
     try:
@@ -104,7 +104,7 @@ async def renew_while_blocked(session: Session) -> None:
             link.transport.abort()
 
 
-def _ping_loop(session: Session) -> asyncio.Event:
+def _ping_loop(session: CoreSession) -> asyncio.Event:
     """Return an event that is set when the session's loop runs. That loop then logs how long it was blocked."""
     watchdog_loop, loop_runs = asyncio.get_running_loop(), asyncio.Event()
     pinged_at = clock.monotonic()
@@ -124,7 +124,7 @@ def _ping_loop(session: Session) -> asyncio.Event:
     return loop_runs
 
 
-async def _renew_overdue(session: Session, link: Link) -> None:
+async def _renew_overdue(session: CoreSession, link: Link) -> None:
     """Send one renewal for each overdue lease, and report every outcome to the engine."""
     unreported = deque(session._take_overdue(Lease))
     if not unreported:
@@ -161,7 +161,7 @@ async def _renew_overdue(session: Session, link: Link) -> None:
         raise ConnectionError("the server has not confirmed that it is the primary")
 
 
-def _barrier_commands(session: Session, wait_timeout: float) -> list[Sequence[object]]:
+def _barrier_commands(session: CoreSession, wait_timeout: float) -> list[Sequence[object]]:
     if not session.term_key:
         return []
     wait = "WAIT", session._replicas, round(wait_timeout * 1000)
@@ -178,7 +178,7 @@ def _barrier_replies(replies: Sequence[object]) -> BarrierReplies:
     return NO_BARRIER
 
 
-def report_renewal(session: Session, lease: Lease, reply: int | None, barrier: BarrierReplies) -> None:
+def report_renewal(session: CoreSession, lease: Lease, reply: int | None, barrier: BarrierReplies) -> None:
     """Deliver the reply to a renewal to the engine; None if the outcome is unknown."""
     session._renewed(
         key=lease.key,

@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from .._clients.errors import Cause, with_message
 from .._clients.types import Client
-from .._core import Session
+from .._core import CoreSession
 from .._queries.queries import Script, run_script
 from .._transport.base import Route
 from .._transport.detect import encoding_of
@@ -25,7 +25,7 @@ _Reply: TypeAlias = list[str] | str | None  # the result, or the text of an erro
 class Scripts:
     """The scripts that a session has submitted to its engine: see `arl_submit` in src/core/arl.h."""
 
-    def __init__(self, session: Session, route: Route, outage: Outage) -> None:
+    def __init__(self, session: CoreSession, route: Route, outage: Outage) -> None:
         self._session, self._route, self._outage = session, route, outage
         self._numbers: dict[Script, int] = {}
         self._tickets = itertools.count()

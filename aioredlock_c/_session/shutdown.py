@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from .._compat import clock
 from .._compat.event_loop import on_loop_shutdown, start_task
-from .._core import Session
+from .._core import CoreSession
 from .._transport.connect import reset
 from .._transport.resp import Link
 
@@ -39,7 +39,7 @@ class Shutdown:
         retired: `run` has ended all holds, and has not closed the session yet.
     """
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: CoreSession) -> None:
         self._session = session
         self._tasks: set[asyncio.Task[object]] = set()
         self._cleanups: set[asyncio.Task[None]] = set()

@@ -11,7 +11,7 @@ from typing import Literal, TypedDict, cast
 
 from .._clients.redis_py import pool_or_client
 from .._compat.event_loop import running_loop
-from .._core import Session, _fork_generation, _sessions
+from .._core import CoreSession, _fork_generation, _sessions
 from .._state import PerPool
 from .._transport.detect import effective_client, is_blocking, pools_of
 from .protection import is_protected
@@ -45,7 +45,7 @@ _GAUGES = ("waiting_now", "queued_now", "held_now")
 # The counters of closed sessions and of tallies, by pool and then by loop. The total over all loops has the pool as
 # its second key.
 _closed: PerPool[weakref.WeakKeyDictionary[object, Counter[str]]] = PerPool()
-_remembered: weakref.WeakSet[Session] = weakref.WeakSet()
+_remembered: weakref.WeakSet[CoreSession] = weakref.WeakSet()
 _tallies: set[weakref.ref[Tally]] = set()  # those that wait or hold
 _mutexes: dict[int, threading.RLock] = {}  # by fork generation: a child may inherit a locked mutex
 
@@ -73,7 +73,7 @@ def _closed_counts(pool: object, scope: object) -> Counter[str]:
     return by_scope.setdefault(scope, Counter()) if counts is None else counts
 
 
-def _session_counts(session: Session) -> dict[str, int]:
+def _session_counts(session: CoreSession) -> dict[str, int]:
     counts = session._counts()
     counts["waiting_now"] -= counts.pop("internal_waiting")
     counts["held_now"] -= counts.pop("internal_held")
@@ -177,7 +177,7 @@ def stats(redis: object) -> LockStats:
     return cast(LockStats, _Stats(total, renewed_elsewhere=total["standby_renewals"]))
 
 
-def remember(session: Session) -> None:
+def remember(session: CoreSession) -> None:
     """Keep the counters of a session that is closing."""
     pool = session.pool()
     if pool is not None:

@@ -21,7 +21,7 @@ from .._background.callbacks import run_later
 from .._background.loop import BackgroundLoop
 from .._compat import clock, greenlets, threads
 from .._compat.cpython import leak
-from .._core import Session, _sessions
+from .._core import CoreSession, _sessions
 from .._log import log
 from .._transport.base import Route
 from .renewal import renew_while_blocked
@@ -45,7 +45,7 @@ class _Watchdog:
     def __init__(self) -> None:
         self._loop = _WatchdogLoop(threads.native_selector(), native=True)
         self._wakeup = asyncio.Event()
-        self._tasks: dict[Session | Route, asyncio.Task[None]] = {}
+        self._tasks: dict[CoreSession | Route, asyncio.Task[None]] = {}
         self._thread: threads.NativeThread | None = None
         self._started = False
         self._stopping = False
@@ -109,12 +109,14 @@ class _Watchdog:
                 self._ensure_task(session, functools.partial(renew_while_blocked, session))
         return next_check
 
-    def _ensure_task(self, owner: Session | Route, work: Callable[[], Coroutine[object, None, None]]) -> None:
+    def _ensure_task(
+        self, owner: CoreSession | Route, work: Callable[[], Coroutine[object, None, None]]
+    ) -> None:
         if owner not in self._tasks:
             task = self._tasks[owner] = self._loop.create_task(work())
             task.add_done_callback(functools.partial(self._on_task_done, owner))
 
-    def _on_task_done(self, owner: Session | Route, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, owner: CoreSession | Route, task: asyncio.Task[None]) -> None:
         del self._tasks[owner]
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("the watchdog thread failed", exc_info=error)

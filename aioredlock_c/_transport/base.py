@@ -9,7 +9,7 @@ import redis.exceptions
 
 from .._clients.addresses import Address
 from .._clients.redis_py import Errors
-from .._core import Session
+from .._core import CoreSession
 from .resp import Link
 
 
@@ -34,7 +34,7 @@ class Route:
         """Whether the latest connection authenticated as another ACL user than `default`."""
         return False
 
-    async def connect_session(self, session: Session) -> Link:
+    async def connect_session(self, session: CoreSession) -> Link:
         """Open the connection of a session, on its loop. Raises like `connect`."""
         return await self.connect()
 
@@ -89,10 +89,10 @@ class Route:
         """Tell whether the client's slot map, if it has one, leads to this server for a key or a shard channel."""
         return True
 
-    def has_failed(self, session: Session) -> None:
+    def has_failed(self, session: CoreSession) -> None:
         """Handle a failed connection attempt, after the session has notified its waiters."""
 
-    def reauthenticate(self, session: Session, provider: object, credentials: Sequence[str]) -> None:
+    def reauthenticate(self, session: CoreSession, provider: object, credentials: Sequence[str]) -> None:
         """Authenticate the session with a provider's new credentials, if this route uses that provider."""
 
     def redact(self, text: str) -> str:

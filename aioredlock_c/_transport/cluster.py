@@ -18,7 +18,7 @@ from .._clients.cluster import ClusterClient, node_address
 from .._clients.overrides import is_customized, verbatim_executor
 from .._clients.redis_py import Pool, retry_budget, retry_count
 from .._compat.event_loop import timeout
-from .._core import Session
+from .._core import CoreSession
 from .._keys import waiter_channel
 from .._state import PerPool
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
@@ -96,7 +96,7 @@ class NodeRoute(DirectRoute):
             raise ReferenceError(_COLLECTED)
         return node
 
-    async def connect_session(self, session: Session) -> Link:
+    async def connect_session(self, session: CoreSession) -> Link:
         with contextlib.suppress(ReferenceError):  # pending releases still go to the original address
             await self._live_node().locate(self.reply_timeout)
         return await self.connect()

@@ -13,7 +13,7 @@ from .._clients.overrides import is_customized
 from .._clients.reauth import forward_tokens
 from .._clients.redact import hide
 from .._clients.redis_py import Connection, Pool
-from .._core import Session
+from .._core import CoreSession
 from .base import Route
 from .connect import connect
 from .resp import ErrorReply, Link, Reply, packed, pipeline
@@ -112,7 +112,7 @@ class DirectRoute(Route):
             ) from reply
         return reply
 
-    def has_failed(self, session: Session) -> None:
+    def has_failed(self, session: CoreSession) -> None:
         self._addresses.report_failure()
 
     # ---- the client's own connections ----
@@ -144,14 +144,14 @@ class DirectRoute(Route):
 
     # ---- credential providers ----
 
-    def reauthenticate(self, session: Session, provider: object, credentials: Sequence[str]) -> None:
+    def reauthenticate(self, session: CoreSession, provider: object, credentials: Sequence[str]) -> None:
         # This runs inside the token callback of any client: it must not call into ours, which may be closed.
         if self._provider is not provider or credentials == self._credentials:
             return
         self._credentials = credentials
         self._cache_credentials()
         with contextlib.suppress(RuntimeError):  # the loop is closed
-            session.loop.call_soon_threadsafe(session.log_in, packed("AUTH", *credentials))
+            session.loop.call_soon_threadsafe(session.authenticate, packed("AUTH", *credentials))
 
     def _token_receivers(self, pool: Pool) -> Sequence[Pool]:
         """Return the pools to which the client passes a provider's new tokens."""

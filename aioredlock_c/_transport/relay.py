@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from .._clients.errors import forbids_scripts, is_outage
 from .._compat.event_loop import start_task
-from .._core import Session
+from .._core import CoreSession
 from .base import Route
 from .resp import PROBE, Command, Link, split
 
@@ -76,7 +76,7 @@ class RelayRoute(Route):
         """Tell whether `testing.Server.take()` has taken all permits of a semaphore, however many there are."""
         return False
 
-    async def connect_session(self, session: Session) -> Link:
+    async def connect_session(self, session: CoreSession) -> Link:
         """Probe the server, and return a link that writes to the client. Raises the client's error in an outage."""
         try:
             await asyncio.wait_for(self._execute(*PROBE), self.reply_timeout)
@@ -94,7 +94,7 @@ class RelayRoute(Route):
 class _Transport(asyncio.Transport):
     """Runs each command that the session writes as a task, and delivers the replies as they arrive."""
 
-    def __init__(self, execute: Callable[..., Awaitable[object]], session: Session) -> None:
+    def __init__(self, execute: Callable[..., Awaitable[object]], session: CoreSession) -> None:
         super().__init__()
         self._execute, self._session, self._loop = execute, session, session.loop
         self._protocol: asyncio.BaseProtocol = session

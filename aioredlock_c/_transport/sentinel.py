@@ -33,7 +33,7 @@ from .._clients.redis_py import (
     text_of,
 )
 from .._compat.event_loop import jitter
-from .._core import Session, _monotonic
+from .._core import CoreSession, _monotonic
 from .._log import log, printable
 from .direct import MIN_FAILOVER_BUDGET, DirectRoute
 from .resp import Journal, Link, Reply, packed, pipeline, split
@@ -97,7 +97,7 @@ class SentinelRoute(DirectRoute):
         self.sentinels = [DirectRoute(each.connection_pool) for each in manager.sentinels]
         for sentinel in self.sentinels:
             sentinel.reply_timeout = SENTINEL_REPLY_TIMEOUT
-        self._session: weakref.ref[Session] | None = None
+        self._session: weakref.ref[CoreSession] | None = None
         self._primaries: dict[Address | None, _Primary] = {}  # by the address of the session's connection
         self._failover: _Failover | None = None
         self._recent_writes: deque[tuple[float, bytes]] = deque()  # each with its time
@@ -108,7 +108,7 @@ class SentinelRoute(DirectRoute):
     async def connect(self, **overrides: object) -> Link:
         return await super().connect(connection_pool=await self._find_primary(), **overrides)
 
-    async def connect_session(self, session: Session) -> Link:
+    async def connect_session(self, session: CoreSession) -> Link:
         primary = await self._find_primary()
         link = await super().connect(connection_pool=primary)
         # Set now, because a failover may be announced before the session takes the link.
@@ -266,7 +266,7 @@ class SentinelRoute(DirectRoute):
                 delay = NEXT_SENTINEL_DELAY if self._failures < len(self.sentinels) else PING_INTERVAL
                 await sleep(jitter.uniform(0, delay))  # all clients lose a sentinel at the same moment
 
-    def _live_session(self) -> Session | None:
+    def _live_session(self) -> CoreSession | None:
         session = None if self._session is None else self._session()
         return None if session is None or session._ended or session.loop.is_closed() else session
 

@@ -150,7 +150,7 @@ def _queued(descriptor, request):
 
 def has_knock():
     """Return whether a caller has woken the I/O thread, which must be held."""
-    return _queued(io_thread()._knocker_and_door[1].fileno(), "FIONREAD") > 0
+    return _queued(io_thread()._wakeup_sockets[1].fileno(), "FIONREAD") > 0
 
 
 def shared_sockets():

@@ -33,7 +33,7 @@ from support.turns import (
 from support.waiting import eventually
 
 from aioredlock_c import LockLostError
-from aioredlock_c._core import _answer_knocks
+from aioredlock_c._core import _on_wakeup
 from aioredlock_c._portal.call import Call
 from aioredlock_c._portal.thread import IOThread, submit
 from aioredlock_c._session.session import Session
@@ -156,10 +156,10 @@ def test_a_slow_reply_reaches_the_operation_on_the_loop(peer, link):
     assert caller.result() and peer.keys() == ["a"]
 
 
-# ---- with an attendant ----
+# ---- with a reader thread ----
 
 
-def with_attendant(peer, link, action):
+def with_reader_thread(peer, link, action):
     """Call `action(libc)` on the I/O thread while a caller, which gets no reply and no GIL, sleeps on the socket.
 
     Yields:
@@ -187,7 +187,7 @@ def with_attendant(peer, link, action):
 
 
 @needs_gil
-def test_the_loop_leaves_a_reply_to_the_attendant(peer, link):
+def test_the_loop_leaves_a_reply_to_the_reader_thread(peer, link):
     def reply_and_look(libc):
         before = link.count("bytes_in")
         libc.write(peer.descriptor(), OK, len(OK))
@@ -195,7 +195,7 @@ def test_the_loop_leaves_a_reply_to_the_attendant(peer, link):
         link.session._tick()
         return wake_ups, link.count("bytes_in") - before
 
-    for caller, seen, seconds in with_attendant(peer, link, reply_and_look):
+    for caller, seen, seconds in with_reader_thread(peer, link, reply_and_look):
         assert caller.result()
         if seconds < CALLER_TIME:
             assert seen == (0, 0)
@@ -203,7 +203,7 @@ def test_the_loop_leaves_a_reply_to_the_attendant(peer, link):
 
 
 @needs_gil
-def test_the_loop_takes_the_socket_from_an_attendant_that_cannot_get_the_gil(peer, link):
+def test_the_loop_takes_the_socket_from_a_reader_thread_that_cannot_get_the_gil(peer, link):
     def reply_and_look_later(libc):
         before = link.count("bytes_in")
         libc.write(peer.descriptor(), OK, len(OK))
@@ -211,27 +211,27 @@ def test_the_loop_takes_the_socket_from_an_attendant_that_cannot_get_the_gil(pee
         link.session._tick()
         return link.count("bytes_in") - before
 
-    caller, parsed, _ = next(with_attendant(peer, link, reply_and_look_later))
+    caller, parsed, _ = next(with_reader_thread(peer, link, reply_and_look_later))
     assert parsed == len(OK)
     assert caller.result() and peer.opened == 1
 
 
 @needs_gil
-def test_an_attendant_lets_go_of_a_connection_that_was_replaced(peer, link):
+def test_a_reader_thread_lets_go_of_a_connection_that_was_replaced(peer, link):
     def reply_and_disconnect(libc):
         libc.write(peer.descriptor(), TAKEN, len(TAKEN))
         link.session._disconnected()  # first, because closing the transport releases the GIL
         link.session._replace()
 
     with Lock(link.client, "held"):
-        caller, _, _ = next(with_attendant(peer, link, reply_and_disconnect))
+        caller, _, _ = next(with_reader_thread(peer, link, reply_and_disconnect))
         with contextlib.suppress(redis.ConnectionError):
             assert caller.result(), "it has read the reply on the former connection"
         assert try_once(link, "next")
     assert peer.opened == 2
 
 
-def test_the_attendant_reads_for_a_second_caller(peer, link):
+def test_the_reader_thread_reads_for_a_second_caller(peer, link):
     for number in range(ATTEMPTS):
         peer.next += None, TAKEN + OK
         with held_loop():
@@ -324,7 +324,7 @@ def test_a_login_follows_the_rest_of_a_short_write(own_server, narrow):
     own_server.admin().execute_command("ACL SETUSER next on >secret ~* &* +@all")
     with held_loop() as run:
         caller = write_a_part(own_server, narrow)
-        run(narrow.session.log_in, packed("AUTH", "next", "secret"))
+        run(narrow.session.authenticate, packed("AUTH", "next", "secret"))
     assert caller.result() and own_server.admin().exists(LONG)
     assert not try_once(narrow, LONG) and try_once(narrow, "other")
     assert "next" in [line["user"] for line in own_server.admin().client_list()]
@@ -410,7 +410,7 @@ def test_the_recovery_from_a_transient_error_is_the_loops(peer, link):
 
 def test_the_reply_to_a_login_is_no_grant(peer, link):
     with held_loop() as run:
-        run(link.session.log_in, packed("AUTH", "secret"))
+        run(link.session.authenticate, packed("AUTH", "secret"))
         eventually(link.unread)
         peer.next.append(TAKEN)
         caller = link.kept_out(try_once, link, "a")
@@ -555,7 +555,7 @@ def test_the_watchdog_renews_a_lease_that_a_caller_has_acquired(peer, link):
         )  # arms an early timer, so that only the watchdog is a reason to wake the loop
         link.session._idle_ns = idle
         acquire_alone(peer, link, lock)
-        run(_answer_knocks)
+        run(_on_wakeup)
         eventually(lambda: link.count("standby_renewals") >= 1)
     lock.release()
 
