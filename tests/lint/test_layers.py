@@ -2,6 +2,7 @@
 those above it. A file of the package imports from below alone."""
 
 import ast
+import collections
 import os
 import re
 import shutil
@@ -241,3 +242,40 @@ def test_the_stub_has_every_cause_that_the_extension_reports() -> None:
     assert sorted(re.findall(r'"([a-z ]+)"', declared.partition("]")[0])) == sorted(
         [*reported, "not held", "misconfigured"]
     )
+
+
+def nodes_of(module: str) -> list[ast.AST]:
+    return list(ast.walk(ast.parse((PACKAGE / module).read_text())))
+
+
+def test_no_primitive_imports_another() -> None:
+    folders = {path.parent.name for path in (PACKAGE / "_primitives").glob("*/primitive.py")}
+    assert "semaphore" in folders
+    for module in (each for each in MODULES if each.startswith("_primitives/")):
+        used = {node.module.split(".")[0] for node in nodes_of(module) if is_relative_import(node)}
+        assert used & folders <= {module.split("/")[1]}, module
+
+
+def is_relative_import(node: ast.AST) -> bool:
+    return isinstance(node, ast.ImportFrom) and node.level > 0 and node.module is not None
+
+
+def test_only_the_two_forms_of_a_class_share_a_name() -> None:
+    places = collections.defaultdict(set)
+    for module in MODULES:
+        for node in nodes_of(module):
+            if isinstance(node, ast.ClassDef):
+                places[node.name.lstrip("_")].add(module.removeprefix("sync/"))
+    assert places["RLock"] == {"reentrant.py"}
+    assert {name: modules for name, modules in places.items() if len(modules) > 1} == {}
+
+
+def test_names_on_the_server_are_spelled_in_one_module() -> None:
+    """A message may mention a name, after a space."""
+    spelling = {
+        module
+        for module in MODULES
+        for node in nodes_of(module)
+        if isinstance(node, ast.Constant) and re.search(r"[':]arl[-:.]|redisson:", repr(node.value))
+    }
+    assert spelling == {"_keys.py"}
