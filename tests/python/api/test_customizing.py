@@ -258,3 +258,20 @@ def test_a_failed_release_of_the_applications_can_be_repeated(form, key, replace
         assert not form.admin.exists(key)
 
     form.run(main)
+
+
+def test_an_assigned_name_or_limit_of_a_semaphore_applies_to_the_next_call(form, key):
+    async def main(client):
+        api = form.Semaphore(client, key, 1, blocking=False)
+        first = await done(api.acquire())
+        assert await done(api.acquire()) is None
+        api.limit = 2
+        second = await done(api.acquire())
+        api.name = f"{key}-2"
+        third = await done(api.acquire())
+        assert [each.name for each in (first, second)] == [f"{key}:permit-1", f"{key}:permit-2"]
+        assert third.name.startswith(f"{key}-2:permit-")
+        for permit in first, second, third:
+            await done(permit.release())
+
+    form.run(main)
