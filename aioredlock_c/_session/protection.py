@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import operator
+import weakref
 from dataclasses import dataclass, field
 from typing import SupportsIndex
 
@@ -15,7 +16,6 @@ from .._clients.types import Client
 from .._compat import clock
 from .._core import _sessions
 from .._log import log
-from .._state import PerPool
 from .._transport.detect import effective_client, has_test_double, is_blocking, pools_of, uses_fakeredis
 from .._transport.relay import Relay
 
@@ -38,7 +38,8 @@ class Protection:
             log.warning("%s", text)
 
 
-_protected: PerPool[Protection] = PerPool()
+# Not a PerPool, which compares by identity: a transparent proxy of a pool must not escape its protection.
+_protected: weakref.WeakKeyDictionary[object, Protection] = weakref.WeakKeyDictionary()
 
 
 def protect_locks(redis: Client, *, replicas: SupportsIndex, grace: Seconds = 10.0) -> None:
@@ -92,8 +93,7 @@ def _register(redis: Client, protection: Protection) -> None:
     if uses_fakeredis(redis):
         return
     owner = pool_or_client(redis)
-    is_new = _protected.get(owner) is None
-    if is_new and any(each.route.client_of(each.pool()) is owner for each in _sessions()):
+    if owner not in _protected and any(each.route.client_of(each.pool()) is owner for each in _sessions()):
         raise RuntimeError(
             "This client's connection pool already has unprotected locks: call protect_locks() before its first lock"
         )
@@ -111,7 +111,11 @@ def protection_of(client: object) -> Protection | None:
     client = effective_client(client)
     if isinstance(client, Relay):  # it must not bypass the protection of the client that it wraps
         client = getattr(client.execute_command, "__self__", client)
-    return _protected.get(pool_or_client(client))
+    owner = pool_or_client(client)
+    try:
+        return _protected.get(owner)
+    except TypeError:  # it is not hashable or has no weak references, so it was never registered
+        return None
 
 
 def is_protected(client: object) -> bool:
