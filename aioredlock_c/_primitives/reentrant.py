@@ -32,7 +32,7 @@ def display_names(client: Client, names: Sequence[str | bytes]) -> tuple[str, tu
 
 
 class ReentrantPrimitive(Primitive[HoldGroup]):
-    """A subclass implements `take` and `busy_cause`.
+    """A subclass implements `take` and `busy_cause`, and `is_taken` unless any one of its names makes it busy.
 
     Attributes:
         label: For `repr`, if the primitive is only one side of a public class.

@@ -15,7 +15,7 @@ from contract.subjects import BY_ID, KINDS
 
 
 class Mutant(NamedTuple):
-    """Replaces `old` by `new` in `file`. Then `test` must fail, and its error must match `symptom`."""
+    """Replaces `old` by `new` in `file`. Then `test` must fail, and `symptom` must match its assertion's message."""
 
     subject: str
     mistake: str
