@@ -179,7 +179,7 @@ def test_what_others_do_to_the_key_is_told_within_a_renewal(
         raise AssertionError(delays)
 
     run(main, server)
-    assert [text for text in told(caplog) if key in text] == []  # the I/O thread may log for earlier tests
+    assert told(caplog) == []
 
 
 async def by_overwriting(server: Server, lock: Redisson) -> None:
