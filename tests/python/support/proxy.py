@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from support.looped import HOST, Looped, command_of, reset, verb_of
+from support.servers import free_port
 
 
 @dataclass
@@ -181,8 +182,8 @@ class Proxy(Looped):
         self._target = (host, port)
 
     async def begin(self) -> None:
+        self.port = self.port or free_port()
         self._listener = await asyncio.start_server(self._serve, self.host, self.port, ssl=self._tls)
-        self.port = self._listener.sockets[0].getsockname()[1]
 
     async def finish(self) -> None:
         if self._listener is not None:
