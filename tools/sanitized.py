@@ -42,6 +42,8 @@ def runtime() -> str:
 
 def environment(library: Path, reports: Path, deep: bool) -> dict[str, str]:
     options = {
+        # Up to gcc 13, the interceptor misreads some of glibc's thread-local blocks, and the leak check then crashes.
+        "intercept_tls_get_addr": 0,
         "detect_leaks": "1",
         "allocator_may_return_null": "1",
         "log_path": str(reports / "report"),
