@@ -7,6 +7,7 @@ import sys
 import uuid
 
 import pytest
+import wine
 from forms import LOOPS, Form
 
 import aioredlock_c
@@ -14,6 +15,8 @@ import aioredlock_c
 
 def pytest_configure(config):
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background jobs ignore SIGINT
+    if wine.is_wine():
+        wine.serialize_wakeups()
 
 
 def pytest_terminal_summary(terminalreporter):
