@@ -28,12 +28,8 @@ async def until_lost(lock: Redisson, end: float) -> None:
 
 
 def told(caplog: pytest.LogCaptureFixture) -> list[str]:
-    """Return what asyncio locks have logged, apart from stalls. The I/O thread may still log for earlier tests."""
-    texts = [
-        record.getMessage()
-        for record in caplog.records
-        if record.name == "aioredlock_c" and record.threadName != "aioredlock_c sync"
-    ]
+    """Return what the locks have logged, apart from the stalls of a busy machine."""
+    texts = [record.getMessage() for record in caplog.records if record.name == "aioredlock_c"]
     return [text for text in texts if not text.startswith("event loop blocked for ")]
 
 
