@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, SupportsIndex
+from typing import TYPE_CHECKING, SupportsIndex, cast
 
 from .. import _arguments, semaphore
 from .._api.hold_table import Entry, PermitTable
@@ -190,7 +190,7 @@ class Semaphore(SharedByThreads[KeyHold, Lock]):
             and io_thread().admits_caller()
         ):
             return super()._arl_take(progress, primitive, server_keys, caller, wait, scope, in_block)
-        permits = self._arl_primitive().permits(server_keys[0])
+        permits = cast(AnyPermit, primitive).permits(server_keys[0])
         search = progress.search = AnyOf(permits, self._arl_cursor, None, wait)
         if (hold := search.try_here()) is None:
             progress.call = Call()
