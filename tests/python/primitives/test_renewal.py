@@ -18,7 +18,7 @@ from support.monitor import Monitor
 from support.servers import Server
 from support.waiting import aeventually
 
-from aioredlock_c import Redisson
+from aioredlock_c import Redisson, stats
 
 EX = 1.2
 
@@ -189,7 +189,8 @@ def test_many_leases_are_kept_over_one_connection(run: Run, any_server: Server, 
         for batch in batches:
             assert all(await asyncio.gather(*(lock.acquire() for lock in batch)))
         tasks = len(asyncio.all_tasks())
-        await asyncio.sleep(3)  # longer than a lease
+        # Five renewals each take longer than a lease.
+        await aeventually(lambda: stats(redis)["renewals"] >= 5 * len(locks), timeout=30, what="renewals")
         for batch in batches:
             assert all(lock.is_locked() for lock in batch)
             values = await redis.mget([on_server(lock.key) for lock in batch])
