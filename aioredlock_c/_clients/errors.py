@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 Cause: TypeAlias = "_Cause"  # how the engine has ended an operation
 # Failures of one attempt about which a wait in the engine can decide: it outlasts them, or raises them again.
 SERVER_FAILURES: frozenset[Cause] = frozenset(
-    {"unreachable", "no answer", "cut", "server error", "unreplicated"}
+    {"unreachable", "reply timeout", "disconnected", "server error", "unreplicated"}
 )
 
 # Resolver errors that mean "no such name", as opposed to "try again".

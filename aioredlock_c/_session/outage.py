@@ -151,13 +151,13 @@ class Outage:
             error.__cause__ = self.error
             return error
         kind, text = {
-            "no answer": (errors.TimeoutError, NO_REPLY),
+            "reply timeout": (errors.TimeoutError, NO_REPLY),
             "unreplicated": (
                 errors.ResponseError,
                 "too few replicas have acknowledged the lock in time for protect_locks()",
             ),
             "server error": (errors.ResponseError, "the server replied with an error"),
-            "cut": (errors.ConnectionError, "the connection was lost before the server's reply"),
+            "disconnected": (errors.ConnectionError, "the connection was lost before the server's reply"),
             "closed": (errors.ConnectionError, CLOSED),
             "unreachable": (
                 errors.ConnectionError,

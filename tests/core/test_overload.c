@@ -84,7 +84,7 @@ static void timeouts_count_from_the_latest_reply(void **state)
         world_answer(&world, 1);
     }
     world_run(&world, 1200);
-    world_expect(&world, "900 B granted; 1800 B granted; 2802 reset; 2902 B no answer");
+    world_expect(&world, "900 B granted; 1800 B granted; 2802 reset; 2902 B reply timeout");
     world_close(&world);
 }
 
@@ -114,7 +114,7 @@ static void other_traffic_does_not_prolong_a_redirected_attempt(void **state)
     world_run(&world, 900);
     (void)world_hold(&world, &want, "A");
     world_run(&world, 300);
-    world_expect(&world, "1102 B no answer; 1102 RELEASE t1 3600000 whole");
+    world_expect(&world, "1102 B reply timeout; 1102 RELEASE t1 3600000 whole");
     world_close(&world);
 }
 
@@ -139,7 +139,7 @@ static void counted_tries_wait_one_and_a_half_timeouts(void **state)
     world_run(&world, 1002);
     arl_disconnected(world.engine, world.now);
     world_run(&world, 2000);
-    world_expect(&world, "1002 reset; 1552 B no answer");
+    world_expect(&world, "1002 reset; 1552 B reply timeout");
     world_close(&world);
 }
 
@@ -215,8 +215,9 @@ static void timed_waiter_behind_a_burst_gets_one_attempt(void **state)
         world_answer(&world, i < 2);
     }
     world_run(&world, 300);
-    world_expect(&world,
-                 "80 B granted; 160 B granted; 240 B gave up; 492 B no answer; 492 RELEASE t4 3600000 whole");
+    world_expect(
+        &world,
+        "80 B granted; 160 B granted; 240 B gave up; 492 B reply timeout; 492 RELEASE t4 3600000 whole");
     world_close(&world);
 }
 

@@ -82,7 +82,7 @@ static void the_next_late_tick_ends_that_waiter(void **state)
     tick_late(2000);
     world.now += ARL_TIMER_SLACK;
     tick_late(2000);
-    world_expect(&world, "0 TRY t1 10000; 4002 A no answer; 4002 RELEASE t1 10000 whole");
+    world_expect(&world, "0 TRY t1 10000; 4002 A reply timeout; 4002 RELEASE t1 10000 whole");
     world_close(&world);
 }
 

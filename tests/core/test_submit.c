@@ -139,12 +139,13 @@ static void only_unwritten_scripts_get_the_next_connection(void **state)
     submit(0, "b");
     arl_disconnected(world.engine, world.now);
     submit(0, "c");
-    world_expect(&world, "0 SCRIPT 0 a whole; 0 a cut");
+    world_expect(&world, "0 SCRIPT 0 a whole; 0 a disconnected");
     assert_true(wants_connection());
     arl_connected(world.engine, POLLING, world.now);
     world_run(&world, 5100);
     arl_disconnected(world.engine, world.now);
-    world_expect(&world, "0 SCRIPT 0 b whole; 0 SCRIPT 0 c; 5002 reset; 5100 b no answer; 5100 c no answer");
+    world_expect(&world,
+                 "0 SCRIPT 0 b whole; 0 SCRIPT 0 c; 5002 reset; 5100 b reply timeout; 5100 c reply timeout");
     world_close(&world);
 }
 

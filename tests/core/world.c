@@ -111,9 +111,20 @@ static void note_command(struct world *world, const struct arl_command *command)
 
 static void note_event(struct world *world, const struct arl_event *event)
 {
-    static const char *const causes[] = {
-        "",          "done",  "gave up",   "lost",   "not owned", "server error", "unreachable",
-        "no answer", "moved", "no memory", "closed", "deferred",  "unreplicated", "cut"};
+    static const char *const causes[] = {"",
+                                         "done",
+                                         "gave up",
+                                         "lost",
+                                         "not owned",
+                                         "server error",
+                                         "unreachable",
+                                         "reply timeout",
+                                         "moved",
+                                         "no memory",
+                                         "closed",
+                                         "deferred",
+                                         "unreplicated",
+                                         "disconnected"};
     static const char *const reasons[] = {"", " expired", " limit", " refused", " deleted", " taken"};
     const char *owner = event->owner;
     if (event->kind == ARL_EVENT_GRANTED)

@@ -146,7 +146,7 @@ async def _ask(broker: Broker, request: PermitRequest, deadline: Deadline) -> No
     await wait_for_reply(request.answered, deadline.reply_timeout(), broker.silent_for)
     if broker.error is None and broker.needs_answer(request) and (session := broker.awaited_session()):
         error = session.silence_error(broker.board.subject)
-        if cause_of(error) == "no answer" and session._replicas:
+        if cause_of(error) == "reply timeout" and session._replicas:
             reword(error, f"{error}, and whether too few replicas are online for protect_locks()")
         raise error
 
@@ -166,7 +166,7 @@ async def _wait_for_bell(broker: Broker, request: PermitRequest, deadline: Deadl
         pass
     except Exception:
         # The server has just replied, so a missing reply in what little time was left does not mean an outage.
-        too_short = wait.timeout < BOARD_TICK and bell.failure == "no answer"
+        too_short = wait.timeout < BOARD_TICK and bell.failure == "reply timeout"
         if request.outcome is None and not too_short:
             raise
     finally:
