@@ -672,6 +672,23 @@ def test_a_caller_does_not_begin_in_a_session_that_is_closing(peer, link, monkey
     Connection(link.client).close()
 
 
+def test_a_grant_that_a_caller_reads_during_a_step_of_its_waiter_is_noticed(peer, link, monkeypatch):
+    """The waiter's first grant has expired. A caller reads the second one while the loop runs Python code."""
+    lock = Lock(link.client, "a", lease=0.2, thread_local=False)
+    with held_loop():
+        peer.next.append(None)
+        waiter = Caller(lock.acquire).wait()
+        eventually(lambda: not peer.next)
+        peer.say(OK)
+        eventually(link.unread)
+        others = [Caller(try_once, link, "b").wait()]
+        time.sleep(0.2)  # only the loop would notice the expiry
+        stop = stop_before(monkeypatch, "_arm")
+    with stop:  # these callers exchange the old token's release and the new attempt
+        others += [Caller(try_once, link, name).wait() for name in "cdef"]
+    assert waiter.result() and all(other.result() for other in others)
+
+
 # ---- signals ----
 
 
