@@ -96,7 +96,7 @@ PyObject *future_add_done_callback(PyObject *self, PyObject *const *args, Py_ssi
 
 /* ---- the state ---- */
 
-/* For any_of.py, which drives several calls in one task. */
+/* May be False when the callback runs: a calling thread can find a grant lost before its task resumes. */
 PyObject *future_done(PyObject *self, PyObject *Py_UNUSED(unused))
 {
     return PyBool_FromLong(AWAITABLE(self)->woken || AWAITABLE(self)->cancelled);

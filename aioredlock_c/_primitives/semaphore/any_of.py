@@ -119,6 +119,13 @@ class AnyOf:
             self._new_hold(index).acquire(wait) for index in range(self.permits.limit)
         ]
         pending = dict.fromkeys(ready)
+        # Each callback needs one `send`, even if a calling thread has since found the grant lost.
+        called_back: set[Operation[KeyHold | None]] = set()
+
+        def on_ready(operation: Operation[KeyHold | None]) -> None:
+            called_back.add(operation)
+            woken.set()
+
         try:
             while True:
                 for operation in ready:
@@ -130,10 +137,11 @@ class AnyOf:
                         if hold is not None or not pending:
                             return hold
                     else:
-                        operation.add_done_callback(lambda _: woken.set())
+                        operation.add_done_callback(on_ready)
                 await woken.wait()
                 woken.clear()
-                ready = [operation for operation in pending if operation.done()]
+                ready = [operation for operation in pending if operation in called_back]
+                called_back.clear()
         finally:
             for operation in pending:
                 operation.close()

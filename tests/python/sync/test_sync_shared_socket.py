@@ -36,9 +36,10 @@ from aioredlock_c import LockLostError
 from aioredlock_c._core import _on_wakeup
 from aioredlock_c._portal.call import Call
 from aioredlock_c._portal.thread import IOThread, submit
+from aioredlock_c._primitives.semaphore.any_of import AnyOf
 from aioredlock_c._session.session import Session
 from aioredlock_c._transport.resp import packed
-from aioredlock_c.sync import Lock, protect_locks
+from aioredlock_c.sync import Lock, Semaphore, protect_locks
 
 pytestmark = [needs_shared_socket, pytest.mark.portable]
 
@@ -687,6 +688,38 @@ def test_a_grant_that_a_caller_reads_during_a_step_of_its_waiter_is_noticed(peer
     with stop:  # these callers exchange the old token's release and the new attempt
         others += [Caller(try_once, link, name).wait() for name in "cdef"]
     assert waiter.result() and all(other.result() for other in others)
+
+
+def test_a_semaphore_goes_on_waiting_after_a_grant_that_was_revoked_at_once(peer, link, monkeypatch):
+    """While the waiter joins the queue, one caller hands the permit off to it, and another learns that it is lost."""
+
+    def stop_and_arm(session, seconds):
+        if sys._getframe(1).f_code is AnyOf._wait_for_first.__code__:
+            stop()
+        arm(session, seconds)
+
+    stop, arm = Stop(), Session._arm
+    monkeypatch.setattr(Session, "_arm", stop_and_arm)
+    holder = Lock(link.client, "a:permit-1", lease=600, thread_local=False)
+    holder.acquire()
+    peer.next.append(None)
+    Caller(holder.reacquire)
+    eventually(lambda: not peer.next)
+    on_loop(
+        link.session._tick
+    )  # drops the timer of the first acquire, so that the waiter's timeout is the earliest
+    waiter = Caller(Semaphore(link.client, "a", 1, lease=600).acquire, blocking_timeout=20)
+    with stop:
+        Caller(holder.release).result()
+        peer.say(b":0\r\n")
+        eventually(link.unread)
+        peer.next.extend([OK, b":1\r\n", None])  # for "b", the lost token's release, and the waiter's attempt
+        other = Caller(try_once, link, "b").wait()
+    eventually(lambda: not peer.next)
+    for _ in range(4):  # the waiter is woken, and finds no grant
+        on_loop(int)
+    peer.say(OK)
+    assert waiter.result() and other.result()
 
 
 # ---- signals ----
