@@ -71,9 +71,8 @@ async def use_read_write(first, second, name):
 async def use_semaphore(first, second, name):
     holder, waiter = Semaphore(first, name, 9), Semaphore(second, name, 9, sleep=0.001)
     permits = [await holder.acquire() for _ in range(9)]
-    # On a busy machine, the wait may end before the first connection is open. That is no missing permission.
-    with contextlib.suppress(redis.ConnectionError, redis.TimeoutError):
-        assert not await waiter.acquire(blocking_timeout=0.02)
+    await use_lock(second, first, name)  # on a busy machine, connecting could outlast the short wait
+    assert not await waiter.acquire(blocking_timeout=0.02)
     task = asyncio.create_task(waiter.acquire())
     for permit in permits:
         await permit.release()
