@@ -189,8 +189,8 @@ def test_many_leases_are_kept_over_one_connection(run: Run, any_server: Server, 
         for batch in batches:
             assert all(await asyncio.gather(*(lock.acquire() for lock in batch)))
         tasks = len(asyncio.all_tasks())
-        # Five renewals each take longer than a lease.
-        await aeventually(lambda: stats(redis)["renewals"] >= 5 * len(locks), timeout=30, what="renewals")
+        enough = stats(redis)["renewals"] + 5 * len(locks)  # five more each take longer than a lease
+        await aeventually(lambda: stats(redis)["renewals"] >= enough, timeout=30, what="renewals")
         for batch in batches:
             assert all(lock.is_locked() for lock in batch)
             values = await redis.mget([on_server(lock.key) for lock in batch])
