@@ -40,9 +40,8 @@ class Scripts:
             encoding = encoding_of(client)
             words = len(keys), *(key.encode(encoding, "surrogateescape") for key in keys), *arguments
             cause, reply = await self._submit(script, words)
-            if (
-                cause == "disconnected" and not session._ended
-            ):  # like a lock's attempt, it gets the next connection
+            # Like a lock's attempt, it gets the next connection.
+            if cause == "disconnected" and not session._ended:
                 cause, reply = await self._submit(script, words)
             if isinstance(reply, list):
                 return reply

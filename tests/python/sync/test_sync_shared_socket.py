@@ -33,10 +33,9 @@ from support.turns import (
 from support.waiting import eventually
 
 from aioredlock_c import LockLostError
-from aioredlock_c._core import _on_wakeup
+from aioredlock_c._core import _on_wakeup, _skip
 from aioredlock_c._portal.call import Call
 from aioredlock_c._portal.thread import IOThread, submit
-from aioredlock_c._primitives.semaphore.any_of import AnyOf
 from aioredlock_c._session.session import Session
 from aioredlock_c._transport.resp import packed
 from aioredlock_c.sync import Lock, Semaphore, protect_locks
@@ -683,7 +682,7 @@ def test_a_grant_that_a_caller_reads_during_a_step_of_its_waiter_is_noticed(peer
         peer.say(OK)
         eventually(link.unread)
         others = [Caller(try_once, link, "b").wait()]
-        time.sleep(0.2)  # only the loop would notice the expiry
+        _skip(0.2)  # the lease expires
         stop = stop_before(monkeypatch, "_arm")
     with stop:  # these callers exchange the old token's release and the new attempt
         others += [Caller(try_once, link, name).wait() for name in "cdef"]
@@ -692,22 +691,14 @@ def test_a_grant_that_a_caller_reads_during_a_step_of_its_waiter_is_noticed(peer
 
 def test_a_semaphore_goes_on_waiting_after_a_grant_that_was_revoked_at_once(peer, link, monkeypatch):
     """While the waiter joins the queue, one caller hands the permit off to it, and another learns that it is lost."""
-
-    def stop_and_arm(session, seconds):
-        if sys._getframe(1).f_code is AnyOf._wait_for_first.__code__:
-            stop()
-        arm(session, seconds)
-
-    stop, arm = Stop(), Session._arm
-    monkeypatch.setattr(Session, "_arm", stop_and_arm)
     holder = Lock(link.client, "a:permit-1", lease=600, thread_local=False)
     holder.acquire()
     peer.next.append(None)
     Caller(holder.reacquire)
     eventually(lambda: not peer.next)
-    on_loop(
-        link.session._tick
-    )  # drops the timer of the first acquire, so that the waiter's timeout is the earliest
+    # Drop the timer of the first acquire, so that the waiter arms the next one, for its timeout.
+    on_loop(link.session._tick)
+    stop = stop_before(monkeypatch, "_arm")
     waiter = Caller(Semaphore(link.client, "a", 1, lease=600).acquire, blocking_timeout=20)
     with stop:
         Caller(holder.release).result()
