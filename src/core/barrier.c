@@ -35,8 +35,9 @@ struct arl_request *arl_barrier_next(struct arl_engine *engine, struct arl_reque
     case ARL_BARRIER_TERM_DUE:
         return &barrier->term;
     case ARL_BARRIER_SENT:
-        /* The next batch waits, or WAITs that time out would pile up. A closed engine only releases. */
-        return engine->closed ? next : NULL;
+        /* The next batch waits, or WAITs that time out would pile up. A closed engine starts no batch. A
+         * release needs no barrier, and its process may be about to stop (rule 6). */
+        return engine->closed || (next != NULL && next->class == ARL_CLASS_RELEASE) ? next : NULL;
     default:
         return next;
     }
