@@ -80,7 +80,7 @@ async def test_waits_exactly_when_redis_py_does(form, key):
 @pytest.mark.parametrize(("timeout", "blocking_timeout"), [(LONG, 0), (None, 1e-9), (LONG, 0.001)])
 @in_form
 async def test_tiny_timeout_with_a_cold_connection(form, key, timeout, blocking_timeout):
-    """The first attempt has 250 ms, even if connecting takes longer than the timeout."""
+    """The first attempt is completed, even if connecting takes longer than the timeout."""
     given, base = {"blocking_timeout": blocking_timeout}, {"timeout": timeout}
     with Proxy(form.server.host, form.server.port) as proxy:
         proxy.delay = 0.002

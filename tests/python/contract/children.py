@@ -14,6 +14,7 @@ import redis.asyncio
 
 from aioredlock_c import LockError, LockLostError, LockNotAcquiredError, stats
 from contract.holder import Holder, in_thread, start_block
+from contract.stopping import fork_call
 from contract.subjects import BY_ID
 
 ROUNDS = 5
@@ -84,6 +85,14 @@ async def wait(port, locks, lease):
         while not stats(client)["queued_now"]:
             await asyncio.sleep(0.002)
     await report_and_wait("ready")
+
+
+def stop_after_calls(port, locks, *arguments):
+    """Report the ID of a new process for each lock, which stops after one call: see stopping.py."""
+    print(json.dumps("ready"), flush=True)
+    pids = [fork_call(subject, connect(subject, port), port, name, *arguments) for subject, name in locks]
+    print(json.dumps(pids), flush=True)
+    sys.stdin.readline()  # until then, a process that has exited stays a zombie
 
 
 def end_without_release(port, locks):

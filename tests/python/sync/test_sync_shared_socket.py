@@ -689,6 +689,7 @@ def test_a_grant_that_a_caller_reads_during_a_step_of_its_waiter_is_noticed(peer
     assert waiter.result() and all(other.result() for other in others)
 
 
+@pytest.mark.wall_clock  # a local hand-off needs the release within the time slice
 def test_a_semaphore_goes_on_waiting_after_a_grant_that_was_revoked_at_once(peer, link, monkeypatch):
     """While the waiter joins the queue, one caller hands the permit off to it, and another learns that it is lost."""
     holder = Lock(link.client, "a:permit-1", lease=600, thread_local=False)

@@ -1,0 +1,62 @@
+"""Real RQ workers. Each job runs in a forked process, which ends with `os._exit` right after the job."""
+
+import contextlib
+import itertools
+import subprocess
+import sys
+import time
+
+import pytest
+import redis
+import redis.asyncio
+import rq
+from support.exclusion import assert_exclusive
+from support.programs import environment
+from support.servers import HOST, running_server
+
+import aioredlock_c
+from aioredlock_c import sync
+
+WORKERS, JOBS = 3, 9
+HOLD = 0.3  # seconds; most releases of such a hold leave a gap for polling clients
+MAX_HAND_OVER = 2.5  # seconds; a stalled waiter needs at least 4
+
+
+def work():
+    entered_at = time.monotonic()
+    time.sleep(HOLD)
+    return entered_at, time.monotonic()
+
+
+def sync_job(port):
+    with sync.Lock(redis.Redis(HOST, port), "report"):
+        return work()
+
+
+async def async_job(port):
+    async with aioredlock_c.Lock(redis.asyncio.Redis(host=HOST, port=port), "report"):
+        return work()
+
+
+@pytest.mark.slow
+@pytest.mark.wall_clock
+@pytest.mark.parametrize("job", ["sync_job", "async_job"])
+def test_jobs_take_turns_without_stalls(any_server, job):
+    with (
+        running_server(any_server.kind) as server,
+        redis.Redis(HOST, server.port, socket_timeout=None) as client,
+    ):
+        queue = rq.Queue(connection=client)
+        jobs = [queue.enqueue(f"project.test_rq.{job}", server.port) for _ in range(JOBS)]
+        command = [sys.executable, "-m", "rq.cli", "worker", "-u", f"redis://{HOST}:{server.port}"]
+        with contextlib.ExitStack() as stack:
+            for _ in range(WORKERS):
+                stack.callback(stack.enter_context(subprocess.Popen(command, env=environment())).kill)
+            results = [each.latest_result(timeout=60) for each in jobs]
+        assert all(result.type is result.Type.SUCCESSFUL for result in results)
+        assert len({result.worker_name for result in results}) > 1
+        visits = sorted(result.return_value for result in results)
+        for (_, left_at), (entered_at, _) in itertools.pairwise(visits):
+            assert_exclusive(left_at <= entered_at)
+            assert entered_at - left_at < MAX_HAND_OVER
+        assert not server.admin().exists("report")
