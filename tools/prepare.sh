@@ -2,7 +2,7 @@
 # prepare.sh PYTHON WHAT... - makes sure that the system has the packages that `make` needs.
 #
 # WHAT: build (Python 3.10, its venv module and headers, a C compiler), test (cmocka), lint (gcc and clang),
-# model (spin), cross (MinGW and clang), wine.
+# model (spin), network (iproute2 and nftables), cross (MinGW and clang), wine.
 # As root, it installs missing packages with the system's package manager. Otherwise it prints the command that does
 # so, and exits with status 1.
 set -eu
@@ -29,7 +29,7 @@ runs()
     command -v "$1" >/dev/null 2>&1
 }
 
-# Sets $missing to generic names: python venv headers compiler cmocka gcc clang spin mingw wine.
+# Sets $missing to generic names: python venv headers compiler cmocka gcc clang spin iproute2 nftables mingw wine.
 look()
 {
     missing=
@@ -55,6 +55,14 @@ look()
             ;;
         model)
             runs spin || missing="$missing spin"
+            ;;
+        network)
+            if [ "$(uname -s)" != Linux ] || [ "$(id -u)" != 0 ]; then
+                echo "The network tests create network namespaces, which needs Linux and root." >&2
+                exit 1
+            fi
+            runs ip || missing="$missing iproute2"
+            runs nft || missing="$missing nftables"
             ;;
         cross)
             if [ "$(uname -sm)" != "Linux x86_64" ]; then
@@ -87,6 +95,7 @@ package()
     apt-get:cmocka) echo libcmocka-dev ;;
     apt-get:mingw) echo gcc-mingw-w64-x86-64-win32 ;;
     apt-get:wine) echo wine wine64 ;;
+    dnf:iproute2) echo iproute ;;
     dnf:mingw) echo mingw64-gcc ;;
     apk:mingw) echo mingw-w64-gcc ;;
     dnf:python | dnf:venv) echo python3 ;;

@@ -1,0 +1,1 @@
+"""Tests on the kernel's network stack, in which a partition drops packets. Run them with `make network`."""
