@@ -127,17 +127,22 @@ def test_a_run_without_tests_fails(tmp_path):
     )
 
 
-def test_a_full_run_only_adds_stages(tmp_path):
+def stubbed_ci(folder, network_check="true"):
+    """Return a copy of .ci/run that prints each stage's name and command, or the reason for skipping it."""
     stubs = {
-        ".ci/stages.sh": 'stage() { echo "$1|${*:2}"; }; skip_stage() { :; }',
-        ".venv/bin/python": "echo 3.11",
+        ".ci/stages.sh": 'stage() { echo "$1|${*:2}"; }; skip_stage() { echo "$1|skipped $1: $2"; }',
+        ".venv/bin/python": f'if [ "$1" = tests/network/hosts.py ]; then {network_check}; else echo 3.11; fi',
         "tools/pythons.sh": "[ $# != 0 ] || printf '%s python\\n' 3.10 3.11 3.15",
     }
     for name, text in stubs.items():
-        (tmp_path / name).parent.mkdir(parents=True)
-        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
-        (tmp_path / name).chmod(0o755)
-    script = shutil.copy(ROOT / ".ci/run", tmp_path / ".ci")
+        (folder / name).parent.mkdir(parents=True)
+        (folder / name).write_text(f"#!/bin/sh\n{text}\n")
+        (folder / name).chmod(0o755)
+    return shutil.copy(ROOT / ".ci/run", folder / ".ci")
+
+
+def test_a_full_run_only_adds_stages(tmp_path):
+    script = stubbed_ci(tmp_path)
     default, full = (
         subprocess.check_output(["bash", script, *options], text=True).splitlines()
         for options in ([], ["--full"])
@@ -146,6 +151,24 @@ def test_a_full_run_only_adds_stages(tmp_path):
     assert full.pop(len(default)).startswith("=== the default stages passed after")
     names, commands = zip(*(line.split("|") for line in full), strict=True)
     assert len(set(names)) == len(set(commands)) == len(full) > len(default)  # a name selects the log file
+
+
+@pytest.mark.parametrize(
+    ("check", "outcome"), [("true", "make network"), ("echo no root", "skipped network partitions: no root")]
+)
+def test_the_network_stage_runs_or_is_skipped_with_the_reason(tmp_path, check, outcome):
+    lines = subprocess.check_output(["bash", stubbed_ci(tmp_path, check), "--full"], text=True).splitlines()
+    assert f"network partitions|{outcome}" in lines
+
+
+def test_a_crash_of_the_network_check_fails_the_run(tmp_path):
+    assert subprocess.run(["bash", stubbed_ci(tmp_path, "exit 3"), "--full"]).returncode == 3
+
+
+def test_the_network_check_names_what_is_missing(tmp_path):
+    command = [sys.executable, ROOT / "tests/network/hosts.py"]
+    output = subprocess.check_output(command, env={**os.environ, "PATH": str(tmp_path)}, text=True)
+    assert "need Linux and root" in output or "install iproute2, nftables" in output
 
 
 @pytest.mark.slow
