@@ -4,6 +4,7 @@ ORDER = (
     "tasks",
     "sync",
     "threads",
+    "cold",
     "held",
     "handed_over",
     "joiner",
