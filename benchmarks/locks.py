@@ -8,7 +8,7 @@ import importlib
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
-EX = 10  # seconds; of every lock here
+EX = 10  # seconds; the TTL of every lock here, unless a scenario passes `ex`
 
 Make = Callable[[str], Any]  # key -> an asynchronous context manager, one for each use
 
@@ -59,7 +59,8 @@ def _maker(kind: str, client: Any, url: str, arguments: dict[str, Any]) -> Make:
     if kind == "ours":
         from aioredlock_c import Redisson
 
-        return lambda key: Redisson(client, key=key, ex=EX, **arguments)
+        arguments = {"ex": EX, **arguments}
+        return lambda key: Redisson(client, key=key, **arguments)
     if kind == "our Lock":
         from aioredlock_c import Lock
 

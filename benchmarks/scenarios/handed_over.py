@@ -20,11 +20,14 @@ SECONDS = 6.0
 PICTURE = ROOT / "docs" / "_static" / "handed-over.svg"
 FREE_P50, FREE_P99 = "idle with waiters, p50 ms", "idle with waiters, p99 ms"
 HELD, WAIT, JAIN, OVERLAPS = "share of time held", "wait, p99 ms", "Jain's index", "overlapping holds"
+LONG_TTL = "60 s TTL"
 ARMS: dict[str, dict[str, Any]] = {
     "redis-py's Lock": {"kind": "redis-py"},
     "python-redis-lock": {"kind": "python-redis-lock"},
     "aioredlock_c": {"kind": "ours"},
     "without pollers": {"kind": "ours", "yield_to_pollers": False},
+    # The queue grants at most 10 s, so this receiver extends the key before its block begins.
+    LONG_TTL: {"kind": "ours", "yield_to_pollers": False, "ex": 60},
 }
 DRAWN = ("redis-py's Lock", "aioredlock_c")
 
@@ -68,6 +71,7 @@ def run(bench: Bench) -> Row:
         Check("idle with waiters, p99", values(found, "aioredlock_c", FREE_P99), 8.0, unit="ms"),
         *compared(found, "aioredlock_c", {FREE_P50: 0.45, HELD: 0.98}),
         *compared(found, "without pollers", {FREE_P50: 0.45, FREE_P99: 1.0, HELD: 0.99, WAIT: 1.1}),
+        cost_of_extending(found),
         Check(JAIN, values(found, "aioredlock_c", JAIN), 0.99, unit="", at_least=True),
         Check(OVERLAPS, values(found, "aioredlock_c", OVERLAPS), 0, unit=""),
     ]
@@ -104,6 +108,12 @@ def compared(found: dict[str, list[dict[str, float]]], name: str, targets: dict[
         )
         for what, target in targets.items()
     ]
+
+
+def cost_of_extending(found: dict[str, list[dict[str, float]]]) -> Check:
+    """Compare the median hand-over with a TTL of 60 s, which takes another round trip, to that with a TTL of 10 s."""
+    extended, granted = ([run[FREE_P50] for run in found[name]] for name in (LONG_TTL, "without pollers"))
+    return Check("without pollers: p50 with a 60 s TTL to 10 s", ratios(extended, granted), 1, judged=False)
 
 
 def figures(found: dict[str, list[dict[str, float]]]) -> dict[str, Spread]:
