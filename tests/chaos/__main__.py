@@ -20,7 +20,7 @@ from support.released import EXPORTS
 from support.servers import found_binaries
 
 from chaos.claims import judge_coverage
-from chaos.controller import Setup, Verdict, run_plan, subjects_of
+from chaos.controller import Setup, Verdict, run_plan, subjects_of, workers_for
 from chaos.plan import PLANS, seed_of_commit
 from chaos.releases import CURRENT, Version, built_releases
 from chaos.topologies import TOPOLOGIES
@@ -66,7 +66,7 @@ def do_round(
     faults: Counter[str] = Counter()
     well, family = True, {version: [] for version in versions}
     for plan in PLANS:
-        setup = Setup(seed, plan, span, server, topology=topology, versions=versions)
+        setup = Setup(seed, plan, span, server, workers_for(versions), topology=topology, versions=versions)
         verdict = run_plan(setup, keep)
         show(setup, verdict)
         faults[plan] = sum(verdict.faults.values())

@@ -52,6 +52,11 @@ class Setup:
         return self.versions[worker // 2 % len(self.versions)]
 
 
+def workers_for(versions: tuple[Version, ...]) -> int:
+    """Return the number of processes, which includes a pair for each version."""
+    return max(WORKERS, 2 * len(versions))
+
+
 def subjects_of(version: Version) -> list[Subject]:
     return [subject for subject in claims.SUBJECTS if version.has(subject.export)]
 

@@ -61,7 +61,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m chaos.failover", description=__doc__)
     parser.add_argument("--only", choices=SCENARIOS, help="run one scenario")
     parser.add_argument("--all", action="store_true", help="use every server, with and without TLS")
-    parser.add_argument("--mixed", action="store_true", help=f"use the releases {' and '.join(EXPORTS)}")
+    parser.add_argument("--mixed", action="store_true", help=f"use the releases {', '.join(EXPORTS)}")
     parser.add_argument(
         "--seed",
         type=int,

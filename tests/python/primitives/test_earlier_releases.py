@@ -187,8 +187,8 @@ async def check_read_write_lock(peer, api, client, key):
     await peer("held.release()")
 
 
-async def check_protection(peer, kind, key):
-    """Each version keeps its own term, so both get locks and neither starts another grace period."""
+async def check_protection(peer, kind, key, term_keys):
+    """Both versions get locks, and neither starts another grace period. Version 0.3 keeps a term of its own."""
     with replicated(kind) as (server, _):
         await peer(f"asyncio.sleep(0, protected := Redis(port={server.port}))")
         await peer("asyncio.sleep(0, protect_locks(protected, replicas=1, grace=1))")
@@ -196,9 +196,9 @@ async def check_protection(peer, kind, key):
             protect_locks(client, replicas=1, grace=1)
             await peer("(lock := Lock(protected, key)).acquire()")
             await peer("lock.release()")
-            terms = await client.mget("arl-term", "arl-term:v2")
+            terms = await client.mget(term_keys)
             await check_turns(peer, aioredlock_c, client, Lock(client, key), "Lock(protected, key)")
-            assert all(terms) and await client.mget("arl-term", "arl-term:v2") == terms
+            assert all(terms) and await client.mget(term_keys) == terms
             await peer("aclose(protected)")
 
 
@@ -257,7 +257,8 @@ def test_an_earlier_release_shares_keys_with_ours(run, any_server, key, tmp_path
                     if first_release in includes:
                         await check(peer, aioredlock_c, client, key)
                 if "4da7380" in includes:
-                    await check_protection(peer, any_server.kind, key)
+                    term_keys = ["arl-term:v2"] if "ac6de78" in includes else ["arl-term", "arl-term:v2"]
+                    await check_protection(peer, any_server.kind, key, term_keys)
                     await check_threads(peer, any_server, client, key)
                 await peer("aclose(client)")
             finally:

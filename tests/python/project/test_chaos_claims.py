@@ -4,10 +4,10 @@ import json
 
 import pytest
 from chaos.claims import LEASE, SUBJECTS, judge_claims, judge_coverage, read_claims
-from chaos.controller import Setup, subjects_of
-from chaos.plan import WORKERS
+from chaos.controller import Setup, subjects_of, workers_for
 from chaos.records import Done
 from chaos.releases import CURRENT, Version, built_releases
+from support.released import EXPORTS
 
 
 def claims(*holds):
@@ -78,8 +78,9 @@ def test_a_release_must_hold_the_subjects_that_it_has():
 
 
 def test_each_version_runs_on_both_event_loops():
-    setup = Setup(1, "safe", 1.0, "redis", versions=(CURRENT, Version("6e18bed"), Version("4da7380")))
-    assert len({(setup.version_of(worker), worker % 2) for worker in range(WORKERS)}) == WORKERS
+    setup = Setup(1, "safe", 1.0, "redis", versions=(CURRENT, *map(Version, EXPORTS)))
+    workers = range(workers_for(setup.versions))
+    assert len({(setup.version_of(worker), worker % 2) for worker in workers}) == 2 * len(setup.versions)
 
 
 def test_a_release_outside_the_history_is_skipped(capsys):

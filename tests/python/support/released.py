@@ -24,11 +24,13 @@ RELEASES = (
     "e96af71",  # tokens with process and time
     "6e18bed",  # permit and fence keys
     "4da7380",  # read-write locks, and the board of a large semaphore
+    "ac6de78",  # at_least, and the second format of the term
 )
 # The lock types of the releases from which a rolling upgrade is tested by default.
 EXPORTS = {
     "6e18bed": ("Lock", "Redisson", "Semaphore"),
     "4da7380": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
+    "ac6de78": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
 }
 
 
