@@ -32,7 +32,7 @@ def python_tests(source: str) -> set[str]:
     """Return the names of the test functions, including those defined under an `if`."""
     names = set()
     for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.FunctionDef) and node.name.startswith("test_"):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name.startswith("test_"):
             names.add(node.name)
     return names
 
