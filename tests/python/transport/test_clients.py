@@ -25,7 +25,7 @@ from support.waiting import aeventually, eventually, iterations
 
 import aioredlock_c
 import aioredlock_c.sync
-from aioredlock_c import Lock, Redisson, _core, stats
+from aioredlock_c import Redisson, _core
 from aioredlock_c._transport.detect import _warn_of_unknown, pools_of, route_of
 from aioredlock_c._transport.direct import DirectRoute
 
@@ -440,16 +440,39 @@ def test_aclose_releases_and_closes_and_the_client_goes_on(
     run(main)
 
 
+def test_a_long_lease_leaves_the_loop_in_peace(run: Run, any_server: Server, key: str) -> None:
+    async def main(client: Any) -> None:
+        async with Redisson(client, key=key, ex=300):
+            connection: Any = _core._session_of(client.connection_pool)
+            connection._idle_ns = 100_000_000
+            await Redisson(client, key=key).locked()  # arms the timer anew
+            loop: Any = asyncio.get_running_loop()
+            arm, armed = loop.call_at, []
+
+            def counted(when: float, *rest: Any, **named: Any) -> Any:
+                armed.append(when)
+                return arm(when, *rest, **named)
+
+            loop.call_at = counted
+            try:
+                await asyncio.sleep(0.6)
+            finally:
+                del loop.call_at
+            assert len(armed) < 20  # the renewal comes after 100 s; till then there is nothing to do
+
+    run(main, any_server)
+
+
 @pytest.mark.wall_clock
 def test_an_idle_connection_closes_and_a_held_one_does_not(run: Run, any_server: Server, key: str) -> None:
     async def main(client: Any) -> None:
-        lock = Lock(client, key, lease=0.6)
+        lock = Redisson(client, key=key, ex=3)
         assert await lock.acquire()
         connection: Any = _core._session_of(client.connection_pool)
         assert connection._idle_ns == 200_000_000_000
-        connection._idle_ns = 600_000_000  # like the real limit, about three intervals between renewals
-        await aeventually(lambda: stats(client)["renewals"] >= 4)
-        assert len(any_server.new_connections()) == 1 and stats(client)["reconnects"] == 0
+        connection._idle_ns = 200_000_000
+        await asyncio.sleep(0.5)  # nothing is written meanwhile: a renewal comes after a second
+        assert len(any_server.new_connections()) == 1
         await lock.release()
         begin = time.monotonic()
         await aeventually(lambda: not any_server.new_connections(), 2.0, "idle and open")
