@@ -11,6 +11,7 @@ import weakref
 from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 
+from ._compat.weak import WeakValues
 from ._core import _fork_generation
 
 T = TypeVar("T")
@@ -54,10 +55,10 @@ class PerLoop(Generic[T]):
     """
 
     def __init__(self) -> None:
-        self._objects: weakref.WeakValueDictionary[Hashable, T] = weakref.WeakValueDictionary()
+        self._objects: WeakValues[Hashable, T] = WeakValues()
 
     def get(self, pool: object, key: Hashable, create: Callable[[], T]) -> T:
         """Return the running loop's object for a pool and a key, and call `create` if there is none."""
         identity = _fork_generation(), id(asyncio.get_running_loop()), id(pool), key
         found = self._objects.get(identity)
-        return self._objects.setdefault(identity, create()) if found is None else found
+        return self._objects.set(identity, create()) if found is None else found

@@ -13,7 +13,7 @@ import threading
 import traceback
 from collections.abc import Callable
 
-from .._core import _call_pending, _leak
+from .._core import _call_pending, _leak, _set_signal_test
 
 
 def leak(*objects: object) -> None:
@@ -29,7 +29,8 @@ def start_thread(thread: threading.Thread) -> None:
     """Start a thread that does not inherit the caller's context variables.
 
     `Thread.start()` waits on a condition. If a signal handler raises during that wait, `threading` may replace the
-    exception with "RuntimeError: release unlocked lock". This function raises the handler's exception instead.
+    exception with "RuntimeError: release unlocked lock" or a KeyError. This function raises the handler's exception
+    instead.
 
     Raises:
         RuntimeError: The process cannot start another thread.
@@ -37,7 +38,7 @@ def start_thread(thread: threading.Thread) -> None:
     already_handling = sys.exc_info()[1]
     try:
         contextvars.Context().run(thread.start)
-    except RuntimeError as error:
+    except (RuntimeError, KeyError) as error:
         if error.__context__ is not None and error.__context__ is not already_handling:
             raise error.__context__ from None
         raise
@@ -62,6 +63,9 @@ def raised_by_signal_handler(error: BaseException) -> bool:
             handler = handler.func
         handlers |= {getattr(function, "__code__", None) for function in (handler, type(handler).__call__)}
     return any(frame.f_code in handlers for frame, _ in traceback.walk_tb(error.__traceback__))
+
+
+_set_signal_test(raised_by_signal_handler)
 
 
 def call_before_joining_threads(callback: Callable[[], object]) -> None:

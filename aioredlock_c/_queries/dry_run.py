@@ -98,7 +98,9 @@ def _twin_class(client_class: type, library_class: type) -> _TwinClass:
             lambda twin: twin._arl_run.client.connection,
             lambda twin, connection: setattr(twin._arl_run.client, "connection", connection),
         ),
-        "__del__": lambda twin: None,  # the library's finalizer would close the shared pool
+        # The library's finalizer would close the shared pool. This one does nothing, and is not Python code, in
+        # which a signal handler's exception would be discarded.
+        "__del__": object.__init__,
     }
     if type(client_class) is not type(library_class) or client_class is library_class:
         return _TwinClass(None)  # a metaclass of the application's, or no subclass at all

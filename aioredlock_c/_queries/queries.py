@@ -20,6 +20,7 @@ from .._clients.errors import NO_REPLY, failed_to_connect, is_outage, names_of
 from .._clients.overrides import verbatim_executor
 from .._clients.redact import hidden
 from .._clients.types import Client, awaitable_reply
+from .._compat.cpython import raised_by_signal_handler
 from .._compat.event_loop import timeout
 from .._compat.threads import in_thread
 from .._keys import fence_key
@@ -249,6 +250,8 @@ class _CommandRequest(Generic[T]):
             try:
                 return self._parse(self._execute_sync())
             except Exception as error:
+                if raised_by_signal_handler(error):  # its TimeoutError would look like an outage
+                    raise
                 failure = error
             if not is_outage(failure) or failed_to_connect(failure):
                 break
@@ -389,7 +392,9 @@ def _credentials_sync(client: object) -> Sequence[str]:
         return [redis_py.text_of(settings.get(name) or "") for name in ("username", "password")]
     try:
         return [redis_py.text_of(part) for part in fetch()]
-    except Exception:  # probably the error that the client has just raised
+    except Exception as error:  # probably the error that the client has just raised
+        if raised_by_signal_handler(error):
+            raise
         return ()
 
 

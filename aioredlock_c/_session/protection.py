@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import math
 import operator
-import weakref
 from dataclasses import dataclass, field
 from typing import SupportsIndex
 
@@ -14,6 +13,7 @@ from .._arguments import Seconds
 from .._clients.redis_py import pool_or_client
 from .._clients.types import Client
 from .._compat import clock
+from .._compat.weak import WeakKeys
 from .._core import _sessions
 from .._log import log
 from .._transport.detect import effective_client, has_test_double, is_blocking, pools_of, uses_fakeredis
@@ -39,7 +39,7 @@ class Protection:
 
 
 # Not a PerPool, which compares by identity: a transparent proxy of a pool must not escape its protection.
-_protected: weakref.WeakKeyDictionary[object, Protection] = weakref.WeakKeyDictionary()
+_protected: WeakKeys[object, Protection] = WeakKeys()
 
 
 def protect_locks(redis: Client, *, replicas: SupportsIndex, grace: Seconds = 10.0) -> None:
@@ -93,7 +93,9 @@ def _register(redis: Client, protection: Protection) -> None:
     if uses_fakeredis(redis):
         return
     owner = pool_or_client(redis)
-    if owner not in _protected and any(each.route.client_of(each.pool()) is owner for each in _sessions()):
+    if _protected.get(owner) is None and any(
+        each.route.client_of(each.pool()) is owner for each in _sessions()
+    ):
         raise RuntimeError(
             "This client's connection pool already has unprotected locks: call protect_locks() before its first lock"
         )

@@ -4,6 +4,7 @@
  * A constructor in Python that remembers what it has checked (functools.lru_cache) takes 1.9 us instead of 0.3, and
  * 50 tasks need 1.4 times the processor time for each lock. */
 #include "python/objects.h"
+#include "python/signals.h"
 
 #include <string.h>
 
@@ -46,13 +47,13 @@ static bool is_constant(PyObject *value)
 }
 
 /* Returns a new reference, or None if there is no such attribute: a cluster client has no pool. */
-static PyObject *attribute(PyObject *object, PyObject *name)
+static PyObject *attribute(struct module_state *state, PyObject *object, PyObject *name)
 {
     PyObject *value = PyObject_GetAttr(object, name);
 
     if (value != NULL)
         return value;
-    PyErr_Clear();
+    signals_clear(state);
     return Py_NewRef(Py_None);
 }
 
@@ -77,14 +78,14 @@ static bool read_call(struct constructor_call *call, struct module_state *state,
     }
     if (call->redis == NULL)
         return false;
-    call->pool = attribute(call->redis, state->str_connection_pool);
-    call->connection_class = attribute(call->pool, state->str_connection_class);
+    call->pool = attribute(state, call->redis, state->str_connection_pool);
+    call->connection_class = attribute(state, call->pool, state->str_connection_class);
     call->pattern[call->length++] = type;
     call->pattern[call->length++] = (PyObject *)Py_TYPE(call->redis);
     call->pattern[call->length++] = (PyObject *)Py_TYPE(call->pool);
     call->pattern[call->length++] = call->connection_class;
     /* A replaced method may rewrite keys. Neither the function nor the type keeps the client alive. */
-    call->execute = attribute(call->redis, state->str_execute_command);
+    call->execute = attribute(state, call->redis, state->str_execute_command);
     call->pattern[call->length++] = PyMethod_Check(call->execute) ? PyMethod_GET_FUNCTION(call->execute)
                                                                   : (PyObject *)Py_TYPE(call->execute);
     return true;
@@ -108,6 +109,16 @@ static PyObject *look_up(const struct module_state *state, const struct construc
     return NULL;
 }
 
+/* Such a pool may be one for replicas, which __init__ rejects. */
+static bool is_sentinel_pool(struct module_state *state, PyObject *pool)
+{
+    PyObject *is_master = PyObject_GetAttrString(pool, "is_master");
+
+    signals_clear(state);
+    Py_XDECREF(is_master);
+    return is_master != NULL;
+}
+
 /* Returns 0, or -1 with an exception. */
 static int add_to_cache(struct module_state *state, const struct constructor_call *call,
                         const struct lock *lock)
@@ -117,7 +128,7 @@ static int add_to_cache(struct module_state *state, const struct constructor_cal
     int result;
 
     if (lock->redis == NULL || lock->customized || state->test_double != NULL ||
-        PyObject_HasAttrString(call->pool, "is_master")) /* a Sentinel pool, perhaps for replicas */
+        is_sentinel_pool(state, call->pool))
         return 0;
     pattern = PyTuple_New((Py_ssize_t)call->length);
     for (size_t i = 0; pattern != NULL && i < call->length; i++)
@@ -183,7 +194,7 @@ static PyObject *construct(PyObject *type, PyObject *const *args, size_t nargsf,
  * them. */
 static bool init_is_plain(struct module_state *state, PyTypeObject *type)
 {
-    PyObject *init = attribute((PyObject *)type, state->str_init);
+    PyObject *init = attribute(state, (PyObject *)type, state->str_init);
 
     Py_DECREF(init);
     return init == PyDict_GetItemWithError(state->inits, (PyObject *)type) &&
