@@ -39,7 +39,7 @@ class Channel:
 class Call:
     """One `with` statement, and the call after which the process stops: "acquire", "release", "timeout" or "cancel".
 
-    A thread is cancelled by a signal.
+    A thread is cancelled by a signal. The ending "scope" cancels a task through anyio, which cancels every await.
     """
 
     def __init__(self, subject, client, name, channel, ending, stop):
@@ -63,8 +63,12 @@ class Call:
             self._hold(handle)
 
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
-        self._watch_queue(cancel=lambda: loop.call_soon_threadsafe(task.cancel))
-        with contextlib.suppress(LockNotAcquiredError, asyncio.CancelledError):
+        scope, cancel = contextlib.nullcontext(), task.cancel
+        if self._ending == "scope":
+            scope = importlib.import_module("anyio").CancelScope()
+            cancel = scope.cancel
+        self._watch_queue(cancel=lambda: loop.call_soon_threadsafe(cancel))
+        with contextlib.suppress(LockNotAcquiredError, asyncio.CancelledError), scope:
             await self._subject.acall(self._lock, hold)
         self._stop()
 
@@ -72,7 +76,7 @@ class Call:
         def watch():
             while not stats(self._client)["queued_now"]:
                 time.sleep(0.002)
-            if self._ending == "cancel":
+            if self._ending in ("cancel", "scope"):
                 cancel()
             elif self._ending != "timeout":
                 self._channel.tell("queued")

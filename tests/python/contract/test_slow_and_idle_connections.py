@@ -1,18 +1,27 @@
 """A distant server, and a connection that is rarely used. Neither changes what a call returns."""
 
+import asyncio
 import time
+from dataclasses import replace
 
 import pytest
+import redis.asyncio.retry
+import redis.retry
+from redis.backoff import ConstantBackoff
 from redis.exceptions import ConnectionError, TimeoutError
 
 from aioredlock_c import LockNotAcquiredError, _core
 from contract.scene import concurrently, for_all_at_once, for_all_of, for_each, until, with_scenes
 from contract.stepping import on_both_loops
-from contract.subjects import SELECTED
+from contract.subjects import SELECTED, TASKS
 
 SHORT_WAIT = 0.01  # seconds
 ROUND_TRIP = 0.3  # seconds
 IDLE_LIMIT = 200  # seconds
+ENDLESS_RETRY = {
+    threaded: module.Retry(ConstantBackoff(0.1), 100_000)
+    for threaded, module in ((False, redis.asyncio.retry), (True, redis.retry))
+}
 
 
 # ---- a short blocking_timeout ----
@@ -96,6 +105,62 @@ async def test_a_short_wait_succeeds_as_soon_as_connections_are_accepted_again(s
     proxy.latency = ROUND_TRIP
     proxy.accept()
     await scene.lock_once(blocking_timeout=SHORT_WAIT)
+
+
+@for_all_of([each for each in SELECTED if each.export == "MultiLock"])
+@pytest.mark.slow
+async def test_the_check_of_earlier_keys_does_not_outlast_the_timeout(scene):
+    """The client would retry for ever, and the lease is long."""
+    proxy = scene.use_proxy()
+    scene.client = scene.new_client(port=proxy.port, retry=ENDLESS_RETRY[scene.subject.threaded])
+    rival = await scene.rival().entered()
+    holder = scene.holder(blocking_timeout=2)
+    await scene.queued(holder)
+    for _ in range(1000):
+        proxy.cut_at("RENEW", keep=-1)
+    await rival.leave()
+    with pytest.raises((ConnectionError, TimeoutError)):
+        await holder.entered()
+    scene.admin.delete(*scene.subject.names(scene.name))
+
+
+@for_all_of(
+    [replace(each, limit=200) for each in SELECTED if each.kind == "large_semaphore"], spare_permits=False
+)
+@pytest.mark.slow
+@pytest.mark.wall_clock
+async def test_later_calls_do_not_prolong_the_first_one_on_a_silent_server(scene):
+    attempt = 3  # seconds
+    proxy = scene.use_proxy(socket_timeout=attempt, socket_connect_timeout=attempt)
+    await scene.lock_once()
+    await scene.assert_clean()
+    proxy.swallow = True
+    calls = scene.crowd(1, blocking_timeout=0.3)
+    await asyncio.wait(calls, timeout=0.8 * attempt)
+    calls += scene.crowd(1, blocking_timeout=0.3)
+    finished, _ = await asyncio.wait(calls[:1], timeout=0.6 * attempt)
+    await asyncio.gather(*calls, return_exceptions=True)
+    assert finished
+
+
+@with_scenes(TASKS, spare_permits=False)
+@pytest.mark.slow
+async def test_the_end_of_a_connection_that_was_never_used_is_no_outage(scenes):
+    async def connect_in_vain(scene):
+        proxy = scene.use_proxy(socket_timeout=600)
+        proxy.pause()
+        [call] = scene.crowd(1)
+        await until(lambda: proxy.is_paused)
+        call.cancel()
+        await asyncio.wait([call])
+        proxy.resume()
+        await until(lambda: proxy.of("SUBSCRIBE")[1:])  # the first one belongs to the probe
+        proxy.latency = ROUND_TRIP
+
+    await concurrently(connect_in_vain, scenes)
+    await asyncio.sleep(1)  # a connection attempt that fails after this long counts as a timeout
+    _core._skip(IDLE_LIMIT)
+    await concurrently(lambda scene: scene.lock_once(blocking_timeout=SHORT_WAIT), scenes)
 
 
 # ---- a long timeout ----

@@ -53,15 +53,19 @@ async def assert_enters_soon(waiter):
 
 
 @each_stop
-@pytest.mark.parametrize("ending", ["timeout", "cancel"])
+@pytest.mark.parametrize("ending", ["timeout", "cancel", "scope"])
 def test_no_stall_after_a_wait_that_has_ended(store, ending, stop, loop_kind):
+    if ending == "scope":
+        pytest.importorskip("anyio")
+
     async def check(scene, rival, process):
         await stopped(process, stop)
         await rival.leave()
         await assert_enters_soon(scene.holder())
 
     async def main():
-        async with all_scenes(store, subjects_on(loop_kind)) as scenes:
+        subjects = [each for each in subjects_on(loop_kind) if ending != "scope" or not each.threaded]
+        async with all_scenes(store, subjects) as scenes:
             rivals = {scene: await scene.rival().entered() for scene in scenes}
             async with calls(scenes, ending, stop, loop_kind) as processes:
                 await concurrently(lambda scene: check(scene, rivals[scene], processes[scene]), scenes)
