@@ -95,6 +95,30 @@ async def test_only_the_first_call_waits_for_an_attempt_on_a_silent_server(scene
     await scene.lock_once()
 
 
+@with_scenes(SELECTED, spare_permits=False)
+@pytest.mark.slow
+async def test_a_timeout_in_a_frozen_process_does_not_fail_its_next_short_wait(scenes):
+    """The process is frozen in the middle of a connection attempt, and the server recovers meanwhile."""
+    attempt = 2  # seconds
+
+    async def fail_twice(scene):
+        for _ in range(2):
+            with pytest.raises((ConnectionError, TimeoutError)):
+                await scene.lock_once(blocking_timeout=0.2)
+
+    async def freeze():
+        time.sleep(2 * attempt)
+        for proxy in proxies:
+            proxy.swallow, proxy.latency = False, 0.05
+
+    proxies = [scene.use_proxy(socket_timeout=attempt, socket_connect_timeout=attempt) for scene in scenes]
+    for proxy in proxies:
+        proxy.swallow = True
+    await concurrently(fail_twice, scenes)
+    await on_both_loops(freeze)
+    await concurrently(lambda scene: scene.lock_once(blocking_timeout=SHORT_WAIT), scenes)
+
+
 @for_all_at_once
 @pytest.mark.slow
 async def test_a_short_wait_succeeds_as_soon_as_connections_are_accepted_again(scene):
@@ -110,11 +134,11 @@ async def test_a_short_wait_succeeds_as_soon_as_connections_are_accepted_again(s
 @for_all_of([each for each in SELECTED if each.export == "MultiLock"])
 @pytest.mark.slow
 async def test_the_check_of_earlier_keys_does_not_outlast_the_timeout(scene):
-    """The client would retry for ever, and the lease is long."""
+    """The client would retry for ever. If the lease ended first, the caller would be told that the lock is busy."""
     proxy = scene.use_proxy()
     scene.client = scene.new_client(port=proxy.port, retry=ENDLESS_RETRY[scene.subject.threaded])
     rival = await scene.rival().entered()
-    holder = scene.holder(blocking_timeout=2)
+    holder = scene.holder(blocking_timeout=2, lease=10)  # a longer lease would be extended after the grant
     await scene.queued(holder)
     for _ in range(1000):
         proxy.cut_at("RENEW", keep=-1)
