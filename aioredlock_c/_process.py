@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
-import os
-import sys
 import threading
 from typing import Protocol
 
-from ._compat.cpython import call_after_exit_handlers, call_after_fork_returns
+from ._compat.cpython import (
+    call_after_exit_handlers,
+    call_after_fork_returns,
+    raise_interruption_of_fork,
+    register_at_fork,
+)
 from ._core import _fork_generation, _forked
 
 JOIN_TIMEOUT = 1.0  # seconds that a fork waits for each thread to end
 
 
 class Service(Protocol):
-    """A background thread that starts on demand. Every method may be called when it is not running."""
+    """A background thread that starts on demand. Every method may be called when it is not running.
+
+    A method that a signal handler has interrupted is called again.
+    """
 
     def pause(self) -> None:
         """End the thread before a fork: the child would inherit its mutexes in a locked state."""
@@ -34,6 +40,7 @@ _generation = _fork_generation()  # of the process that the services' state belo
 _forks_started = 0
 _forks_finished = 0
 _forking = False
+_forking_thread: int | None = None  # of the latest fork
 
 
 def register(service: Service) -> None:
@@ -49,6 +56,11 @@ def fork_count() -> int:
 def is_forking() -> bool:
     """Return whether the services are paused for a fork."""
     return _forking
+
+
+def is_forking_thread() -> bool:
+    """Return whether the calling thread has begun the latest fork."""
+    return _forking_thread == threading.get_ident()
 
 
 def notice_fork() -> None:
@@ -73,10 +85,10 @@ def abandon_services() -> None:
 
 
 def _before_fork() -> None:
-    global _forking, _forks_started
+    global _forking, _forking_thread, _forks_started
     notice_fork()
     _forks_started += 1
-    _forking = True
+    _forking, _forking_thread = True, threading.get_ident()
     for service in _services:
         service.pause()
 
@@ -103,15 +115,20 @@ def _resume() -> None:
             service.resume()
 
 
+def _end_fork() -> None:
+    """Run on the main thread, in the parent and in the child, as soon as `os.fork()` has returned."""
+    _resume()
+    raise_interruption_of_fork()
+
+
 def _stop() -> None:
     notice_fork()
     for service in reversed(_services):
         service.stop()
 
 
-if sys.platform != "win32":
-    os.register_at_fork(
-        before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
-    )
-call_after_fork_returns(_resume)
+register_at_fork(
+    before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
+)
+call_after_fork_returns(_end_fork)
 call_after_exit_handlers(_stop)

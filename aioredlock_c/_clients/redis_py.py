@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 import redis
 
+from .._compat.weak import WeakValues
 from .addresses import Address, AddressChooser, is_host_name
 from .errors import CLOSED
 
@@ -463,7 +464,7 @@ class SyncConnection(_LibrarySyncConnection):
 Connection = AsyncConnection | SyncConnection
 
 # By id() of the base class. Weak, because kombu defines a class per channel, which refers to the channel.
-_subclasses: weakref.WeakValueDictionary[int, type[Connection]] = weakref.WeakValueDictionary()
+_subclasses: WeakValues[int, type[Connection]] = WeakValues()
 
 
 def connection_subclass(base: type) -> type[Connection]:
@@ -475,7 +476,7 @@ def connection_subclass(base: type) -> type[Connection]:
         )
         names = {"__module__": base.__module__, "__qualname__": base.__qualname__}  # for error messages
         created = types.new_class(base.__name__, (mixin, base), exec_body=lambda body: body.update(names))
-        subclass = _subclasses.setdefault(id(base), created)
+        subclass = _subclasses.set(id(base), created)
     return subclass
 
 

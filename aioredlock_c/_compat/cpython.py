@@ -13,7 +13,7 @@ import threading
 import traceback
 from collections.abc import Callable
 
-from .._core import _call_pending, _leak, _set_signal_test
+from .._core import _call_pending, _call_until_done, _leak, _set_signal_test
 
 
 def leak(*objects: object) -> None:
@@ -44,14 +44,40 @@ def start_thread(thread: threading.Thread) -> None:
         raise
 
 
+_interruptions: list[BaseException] = []  # raised by signal handlers in fork hooks
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_interruptions.clear)  # the parent raises them
+
+
+def register_at_fork(**hooks: Callable[[], object]) -> None:
+    """Like `os.register_at_fork`, but a hook that a signal handler interrupts is called again.
+
+    CPython would discard the handler's exception. It is kept for `raise_interruption_of_fork` instead.
+    """
+    if sys.platform != "win32":
+        os.register_at_fork(
+            **{
+                when: functools.partial(_call_until_done, hook, _interruptions)
+                for when, hook in hooks.items()
+            }
+        )
+
+
+def raise_interruption_of_fork() -> None:
+    """Raise the latest exception with which a signal handler has interrupted a fork hook, if there is one."""
+    if _interruptions:
+        raise _interruptions.pop()
+
+
 def call_after_fork_returns(callback: Callable[[], object]) -> None:
-    """Call `callback` on the parent's main thread after each `os.fork()`.
+    """Call `callback` on the main thread after each `os.fork()`, in the parent and in the child.
 
     CPython counts threads after the fork hooks and warns if there are several, so a hook must not start one.
     """
     if sys.platform != "win32":
         # The hook is not a Python function, because CPython 3.13 would make the pending call inside it.
-        os.register_at_fork(after_in_parent=functools.partial(_call_pending, callback))
+        hook = functools.partial(_call_pending, callback)
+        os.register_at_fork(after_in_parent=hook, after_in_child=hook)
 
 
 def raised_by_signal_handler(error: BaseException) -> bool:

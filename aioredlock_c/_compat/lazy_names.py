@@ -7,11 +7,12 @@ anything that applications patch, such as `asyncio.sleep`: it may be loaded whil
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
 from collections.abc import Callable, Mapping
 from importlib import import_module
+
+from .cpython import register_at_fork
 
 
 def lazy_names(
@@ -43,6 +44,5 @@ def lazy_names(
             for name in modules.keys() - namespace.keys():
                 get_attribute(name)
 
-    if sys.platform != "win32":
-        os.register_at_fork(before=import_all)
+    register_at_fork(before=import_all)
     return get_attribute, list_attributes
