@@ -3,6 +3,16 @@
 const char *coverage_name(enum seen seen)
 {
     static const char *const names[SEEN_KINDS] = {
+        [SEEN_GAP] = "a release waits through the longest gap",
+        [SEEN_SLOW_LEAVE] = "a release stops waiting for the reply to its LEAVE",
+        [SEEN_DROPPED_IN_GAP] = "a release is cancelled between its RELEASE and its LEAVE",
+        [SEEN_ROLLBACK] = "a call ends with a command ready to be written",
+        [SEEN_ROLLBACK_IN_BARRIER] = "such a command is written while a barrier is unanswered",
+        [SEEN_SLOW_FIRST_ATTEMPT] = "a first attempt outlasts the wait timeout",
+        [SEEN_FIRST_ATTEMPT_TIMEOUT] = "a wait ends because its first attempt has timed out",
+        [SEEN_DEADLINE_AFTER_FAILURE] = "a wait with a timeout ends after a failure",
+        [SEEN_LONG_RENEWED_TTL] = "a queued waiter gets a renewed lock with a TTL above 10 s",
+        [SEEN_LONG_TIMED_TTL] = "a queued waiter gets a timed lock with a TTL above 10 s",
         [SEEN_PROMOTION] = "a replica is promoted",
         [SEEN_EMPTY_RESTART] = "the primary restarts empty",
         [SEEN_STALE_RESTART] = "the primary restarts from a snapshot",

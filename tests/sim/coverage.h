@@ -1,4 +1,4 @@
-/* coverage.h - counts the dangerous situations of failover schedules: finding nothing means little unless they
+/* coverage.h - counts the dangerous situations of the schedules: finding nothing means little unless they
  * occur. */
 #ifndef SIM_COVERAGE_H
 #define SIM_COVERAGE_H
@@ -6,6 +6,16 @@
 #include "replication.h"
 
 enum seen {
+    SEEN_GAP,
+    SEEN_SLOW_LEAVE,
+    SEEN_DROPPED_IN_GAP,
+    SEEN_ROLLBACK,
+    SEEN_ROLLBACK_IN_BARRIER,
+    SEEN_SLOW_FIRST_ATTEMPT,
+    SEEN_FIRST_ATTEMPT_TIMEOUT,
+    SEEN_DEADLINE_AFTER_FAILURE,
+    SEEN_LONG_RENEWED_TTL,
+    SEEN_LONG_TIMED_TTL,
     SEEN_PROMOTION,
     SEEN_EMPTY_RESTART,
     SEEN_STALE_RESTART,
@@ -35,6 +45,9 @@ enum seen {
     SEEN_LATER_HOLD,
     SEEN_KINDS
 };
+
+/* This and the later situations count only in failover schedules inside the guarantee. */
+#define SEEN_FIRST_FAILOVER SEEN_PROMOTION
 
 const char *coverage_name(enum seen seen);
 

@@ -30,7 +30,7 @@ static void count_failover(const struct sim *sim, struct totals *totals)
 {
     totals->failovers[sim->plan.control]++;
     totals->overlaps[sim->plan.control] += sim->overlapped;
-    for (int i = 0; sim->plan.control == CONTROL_NONE && i < SEEN_KINDS; i++)
+    for (int i = SEEN_FIRST_FAILOVER; sim->plan.control == CONTROL_NONE && i < SEEN_KINDS; i++)
         totals->seen[i] += sim->seen[i];
 }
 
@@ -51,6 +51,8 @@ static void run_seed(struct sim *sim, const struct options *options, struct tota
     totals->queued += sim->queued;
     totals->scripts += sim->scripts.count;
     totals->late_ticks += sim->late_ticks;
+    for (int i = 0; i < SEEN_FIRST_FAILOVER; i++)
+        totals->seen[i] += sim->seen[i];
     if (sim->plan.failover)
         count_failover(sim, totals);
 }
@@ -74,14 +76,19 @@ static void work(const struct options *options, struct totals *totals)
     free(sim);
 }
 
+static void print_coverage(struct totals *totals, const char *heading, int first, int end)
+{
+    puts(heading);
+    for (int i = first; i < end; i++)
+        printf("%10ld  %s\n", totals->seen[i], coverage_name((enum seen)i));
+}
+
 static void print_failovers(struct totals *totals)
 {
     for (int i = 0; i < CONTROLS; i++)
         printf("failover, %s: two holders in %ld of %ld schedules\n", plan_control_name((enum control)i),
                totals->overlaps[i], totals->failovers[i]);
-    puts("schedules inside the guarantee in which:");
-    for (int i = 0; i < SEEN_KINDS; i++)
-        printf("%10ld  %s\n", totals->seen[i], coverage_name((enum seen)i));
+    print_coverage(totals, "schedules inside the guarantee in which:", SEEN_FIRST_FAILOVER, SEEN_KINDS);
 }
 
 static void print_totals(const struct options *options, struct totals *totals, double seconds)
@@ -93,6 +100,8 @@ static void print_totals(const struct options *options, struct totals *totals, d
            "%ld renewals by standbys, %ld scripts, %ld late ticks\n",
            totals->acquisitions, totals->queued, totals->faults, totals->stalls, totals->kept,
            totals->scripts, totals->late_ticks);
+    if (!options->trace)
+        print_coverage(totals, "schedules in which:", 0, SEEN_FIRST_FAILOVER);
     if (totals->failovers[CONTROL_NONE] > 0 && !options->trace)
         print_failovers(totals);
     for (int judge = JUDGE_NONE + 1; judge < JUDGES; judge++) {

@@ -21,7 +21,7 @@ struct totals {
     atomic_ullong next; /* the first seed that nobody has taken */
     atomic_long schedules, counted, acquisitions, faults, stalls, kept, queued, scripts, late_ticks;
     atomic_long failovers[CONTROLS], overlaps[CONTROLS]; /* schedules */
-    atomic_long seen[SEEN_KINDS];                        /* schedules inside the guarantee */
+    atomic_long seen[SEEN_KINDS];                        /* schedules */
     atomic_long found[JUDGES];
     atomic_bool stop;
 };

@@ -130,11 +130,10 @@ void judge_remaining(struct sim *sim, const struct task *task, arl_ns left, arl_
 }
 
 /* Who wants one immediate answer waits for that, or for one dial, after the latest reply. Judged where the loop ran all the time. */
-static bool is_too_late(const struct sim *sim, const struct task *task)
+bool judge_exceeds_attempt(const struct sim *sim, const struct task *task, arl_ns margin)
 {
-    arl_ns most = sim->plan.reply_timeout * 11 / 10 + sim->plan.dial_timeout + 2 * sim->plan.delay;
-    return task->process->core == &core_today && task->want.limit == ARL_LIMIT_NONBLOCKING &&
-           process_still_until(task->process) < task->asked_at &&
+    arl_ns most = sim->plan.reply_timeout * 11 / 10 + sim->plan.dial_timeout + 2 * sim->plan.delay + margin;
+    return task->process->core == &core_today && process_still_until(task->process) < task->asked_at &&
            sim->now - arl_ns_max(task->asked_at, task->process->replied_at) >
                (most + 2 * ARL_TIMER_SLACK) * 102 / 100;
 }
@@ -166,7 +165,7 @@ static bool may_end(const struct sim *sim, const struct task *task, enum arl_cau
             return waited >= arl_ns_min(sim->plan.reply_timeout, sim->plan.dial_timeout + sim->plan.patience);
         return waited >= (away ? sim->plan.patience : 0);
     case ARL_LIMIT_NONBLOCKING:
-        return !is_too_late(sim, task);
+        return !judge_exceeds_attempt(sim, task, 0);
     }
     return false;
 }
@@ -183,6 +182,8 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
             sim_blame(sim, JUDGE_BELIEF, "p%d.%d: an answer to no extension", process, task->index);
         return;
     }
+    judge_wait_ended(sim, task, event->cause);
+    judge_call_ended(sim, task, event->cause);
     if (task->stage == STAGE_IDLE || task->stage == STAGE_ENDED)
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: ended a second time", process, task->index);
     if (lost != (task->stage == STAGE_HELD) && event->cause != ARL_CLOSED)

@@ -70,6 +70,7 @@ void judge_silence_tick(struct sim *sim, struct process *process, arl_ns read_un
     silence->ticked_at = process_now(process);
     silence->unread = process_now(process) - read_until;
     silence->must_time_out = silence->unanswered > 0 && read_until - silence->since >= shortest;
+    silence->reply_timed_out = silence->must_time_out;
     for (int i = 0; i < sim->plan.tasks; i++) {
         const struct task *task = &process->tasks[i];
         if (judge_belief_until(task) <= process_now(process))

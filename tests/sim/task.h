@@ -17,6 +17,15 @@ enum stage {
     STAGE_ENDED
 };
 
+/* What judge_deadline.c notes about an acquire. The engine may know less than `maybe_*` suggest. */
+struct wait_record {
+    bool maybe_taken;  /* K had a local holder, or there was a reply or a push about it */
+    bool maybe_failed; /* a connection attempt or a command about K has failed during the call */
+    bool applies;      /* the engine certainly knows of a holder or of a failure */
+    arl_ns deadline;   /* ns, local; for ARL_LIMIT_TIMEOUT */
+    arl_ns expired_at; /* ns, local: the first tick at which the deadline applied and had passed; 0: none */
+};
+
 struct task {
     struct process *process;
     int index;
@@ -35,7 +44,9 @@ struct task {
     uint32_t token;      /* number in the ledger of the lease that it was granted */
     uint32_t kept;       /* likewise: the standby has to keep it through this stall (judge_kept) */
     arl_ns kept_until;   /* ns, local: .. but no longer than this */
+    arl_ns granted_at;   /* ns, local: of its last grant */
     struct arl_acquire_options want;
+    struct wait_record wait;
 };
 
 void task_start(struct sim *sim, struct process *process, struct task *task, int index);
@@ -51,6 +62,9 @@ void task_event(struct sim *sim, struct task *task, const struct arl_event *even
 
 /* It runs now: it goes on with what it is at. */
 void task_runs(struct sim *sim, struct task *task);
+
+/* Returns whether another task of its process waits for its key or holds it. */
+bool task_shares_key(const struct sim *sim, const struct task *task);
 
 /* It asks whether it holds; the answer is judged. */
 bool task_checks(struct sim *sim, struct task *task);

@@ -1,0 +1,184 @@
+/* judge_deadline.c - a wait timeout applies once K is known to be taken or a failure has been reported during
+ * the call, and no earlier. Until then, the waiter has the timeouts of a non-blocking acquire, unless a timeout
+ * has just shown that the server is unresponsive.
+ *
+ * Only the engine's inputs and outputs are used. Earlier releases do not follow the rule. */
+#include "sim.h"
+
+#define LAST_ATTEMPT_TIMEOUT (250 * ARL_MS)
+#define SLOW_FAILURE (1 * ARL_SECOND) /* a connection attempt that fails this late counts as a timeout */
+
+static bool is_judged(const struct task *task)
+{
+    return task->process->core == &core_today && task->want.limit == ARL_LIMIT_TIMEOUT &&
+           task->stage == STAGE_WAITING;
+}
+
+static bool has_holder(const struct task *task)
+{
+    return arl_key_holder(task->process->engine, task->want.key, task->want.key_length) != NULL;
+}
+
+/* Returns when (ns, local) the task called arl_acquire. */
+static arl_ns began_at(const struct task *task)
+{
+    return task->wait.deadline - task->want.wait_timeout;
+}
+
+/* ---- what a waiter learns ---- */
+
+void judge_wait_begun(struct sim *sim, struct task *task)
+{
+    arl_ns now = process_now(task->process);
+    const struct outage_record *outage = &task->process->outage;
+    task->wait = (struct wait_record){.deadline = now + task->want.wait_timeout,
+                                      .maybe_failed = now < outage->until,
+                                      .applies = now < outage->until && outage->certain};
+    for (int i = 0; i < sim->plan.tasks; i++) {
+        const struct task *other = &task->process->tasks[i];
+        if (other->key != task->key)
+            continue;
+        /* A holder counts even if this call finds its lease expired, as it does for a non-blocking acquire. */
+        if (other->stage == STAGE_GRANTED || other->stage == STAGE_HELD)
+            task->wait.maybe_taken = true;
+        else if (other->stage == STAGE_WAITING) /* waiters share their attempts while they wait */
+            task->wait.maybe_taken |= other->wait.maybe_taken;
+    }
+}
+
+void judge_wait_replied(struct sim *sim, struct process *process, const struct message *message)
+{
+    const struct server_command *command = &message->command;
+    enum arl_outcome outcome = message->answer.outcome;
+    bool queues = command->verb == ARL_JOIN || command->verb == ARL_STAY;
+    if (command->token == LEDGER_NOBODY || ledger_token(&sim->ledger, command->token)->left ||
+        outcome == ARL_NO_SCRIPT)
+        return;
+    /* A relay's refusal proves nothing, and a protected engine first awaits the barrier. */
+    bool taken =
+        outcome == ARL_EXECUTED && !process->conn->relays && !plan_protects(&sim->plan) &&
+        (queues ? message->answer.value > 0 : command->verb == ARL_TRY && message->answer.value == 0);
+    for (int i = 0; i < sim->plan.tasks; i++) {
+        struct task *task = &process->tasks[i];
+        if (task->key != command->key)
+            continue;
+        task->wait.maybe_taken |= outcome == ARL_EXECUTED;
+        task->wait.maybe_failed |= outcome != ARL_EXECUTED;
+        if (message->sent_at > task->asked_at) /* an earlier command may be that of a waiter that has left */
+            task->wait.applies |= taken || outcome == ARL_TRANSIENT_ERROR;
+    }
+}
+
+void judge_wait_pushed(struct sim *sim, struct process *process, int key, uint32_t token)
+{
+    for (int i = 0; token != LEDGER_NOBODY && i < sim->plan.tasks; i++)
+        process->tasks[i].wait.maybe_taken |= process->tasks[i].key == key;
+}
+
+void judge_wait_timed_out(const struct sim *sim, struct process *process, bool certain)
+{
+    arl_ns attempt = arl_ns_max(sim->plan.dial_timeout, sim->plan.reply_timeout);
+    process->outage = (struct outage_record){process_now(process) + attempt, certain};
+}
+
+void judge_wait_unreachable(struct sim *sim, struct process *process, arl_ns since)
+{
+    arl_ns took = process_now(process) - since + ARL_TIMER_SLACK;
+    bool slow = took >= arl_ns_min(sim->plan.reply_timeout, SLOW_FAILURE);
+    process->outage.until = 0;
+    if (slow)
+        judge_wait_timed_out(sim, process, true);
+    for (int i = 0; i < sim->plan.tasks; i++) {
+        struct task *task = &process->tasks[i];
+        if (slow || since >= began_at(task))
+            task->wait.maybe_failed = task->wait.applies = true;
+    }
+}
+
+/* ---- a wait must not end late ---- */
+
+/* Returns for how long (ns) a last attempt may delay the end of the wait. */
+static arl_ns last_attempt(const struct task *task)
+{
+    return task->wait.maybe_taken ? LAST_ATTEMPT_TIMEOUT : 0;
+}
+
+static void judge_silent_server(struct sim *sim, const struct task *task)
+{
+    arl_ns margin = last_attempt(task) + 2 * ARL_TIMER_SLACK;
+    if (process_now(task->process) > task->wait.deadline + margin && judge_exceeds_attempt(sim, task, margin))
+        sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: waits for more than one attempt, past its deadline",
+                  task->process->index, task->index);
+}
+
+void judge_waits_ticked(struct sim *sim, struct process *process)
+{
+    arl_ns now = process_now(process);
+    if (now == process->late_tick_at) /* that tick may have postponed the timer to the next instant */
+        return;
+    for (int i = 0; i < sim->plan.tasks; i++) {
+        struct task *task = &process->tasks[i];
+        struct wait_record *wait = &task->wait;
+        if (!is_judged(task) || !wait->applies || now < wait->deadline ||
+            arl_state(task->handle) != ARL_WAITING)
+            continue;
+        if (wait->expired_at == 0)
+            wait->expired_at = now;
+        if (now >= wait->expired_at + last_attempt(task))
+            sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: waits past its deadline", process->index, i);
+    }
+}
+
+void judge_waits_drained(struct sim *sim, struct process *process, const struct arl_output *out)
+{
+    arl_ns now = process_now(process);
+    for (int i = 0; process->core == &core_today && i < sim->plan.tasks; i++) {
+        struct task *task = &process->tasks[i];
+        struct wait_record *wait = &task->wait;
+        if (task->stage != STAGE_WAITING && task->stage != STAGE_GRANTED)
+            continue;
+        if (has_holder(task))
+            wait->maybe_taken = wait->applies = true;
+        if (!is_judged(task)) {
+            wait->expired_at = 0; /* it waits again if its lease ends before it runs */
+        } else if (!wait->applies) {
+            judge_silent_server(sim, task);
+            sim->seen[SEEN_SLOW_FIRST_ATTEMPT] |= now > wait->deadline;
+        } else if (out->tick_at >
+                   arl_ns_max(wait->deadline, now + 1) + last_attempt(task) + ARL_TIMER_SLACK) {
+            sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: wants no tick at its deadline", process->index, i);
+        }
+    }
+}
+
+/* ---- a wait must not end early ---- */
+
+/* Returns whether a non-blocking acquire could have timed out by now. */
+static bool may_time_out(const struct sim *sim, const struct task *task)
+{
+    const struct process *process = task->process;
+    arl_ns now = process_now(process), asked_at = began_at(task);
+    /* After an earlier failure or a rejected grant, the timeout of a connection attempt may apply. */
+    bool healthy = process->failed_since < 0 && !process->had_error && !plan_protects(&sim->plan) &&
+                   process->conn != NULL && !process->conn->relays && process->connected_at < task->asked_at;
+    if (healthy) /* every reply restarts the timeout, however slow the server is */
+        return now - arl_ns_max(asked_at, process->silence.since) >= sim->plan.reply_timeout;
+    return now - asked_at >= arl_ns_min(sim->plan.reply_timeout, sim->plan.dial_timeout);
+}
+
+void judge_wait_ended(struct sim *sim, const struct task *task, enum arl_cause cause)
+{
+    const struct wait_record *wait = &task->wait;
+    if (!is_judged(task) || cause == ARL_CLOSED)
+        return;
+    if (cause == ARL_GAVE_UP && !wait->maybe_taken)
+        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: reports k%d as taken, but has not learned that",
+                  task->process->index, task->index, task->key);
+    if (!wait->maybe_taken && !wait->maybe_failed && !may_time_out(sim, task))
+        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: ends with cause %d during its first attempt",
+                  task->process->index, task->index, (int)cause);
+    if (!wait->applies)
+        judge_silent_server(sim, task);
+    sim->seen[SEEN_FIRST_ATTEMPT_TIMEOUT] |= !wait->maybe_taken && !wait->maybe_failed;
+    sim->seen[SEEN_DEADLINE_AFTER_FAILURE] |= !wait->maybe_taken && wait->applies;
+}

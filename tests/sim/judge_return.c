@@ -1,0 +1,168 @@
+/* judge_return.c - a process may stop as soon as a call has ended (rule 6 of docs/core.rst). A release
+ * therefore ends after its last command, and every other call leaves its commands ready to be written.
+ *
+ * Only the engine's inputs and outputs are used. Earlier releases do not follow the rule. */
+#include "sim.h"
+
+#define LEAVE_TIMEOUT (1 * ARL_SECOND)
+/* A process that was stopped for this long may forget its token, because the waiters have long asked again. */
+#define FORGET_AFTER (300 * ARL_SECOND)
+/* A contended hold that lasts for LONG_HOLD is always followed by the longest gap. */
+#define LONG_HOLD (2600 * ARL_MS)
+#define LONGEST_GAP (100 * ARL_MS)
+/* Flow control lets so many small commands through, as long as no round trip is longer than this. */
+#define OPEN_WINDOW 32
+#define PROMPT_REPLY (15 * ARL_MS)
+
+static bool is_release(int verb)
+{
+    return verb == ARL_RELEASE || verb == ARL_LEAVE;
+}
+
+static struct cleanup *cleanup_of(struct sim *sim, uint32_t token)
+{
+    return &ledger_token(&sim->ledger, token)->cleanup;
+}
+
+static bool uses_queue(const struct process *process, const struct cleanup *cleanup)
+{
+    return cleanup->has_channel && process->conn != NULL && process->conn->listener != 0;
+}
+
+/* Returns whether the release has had one connection and no error reply. */
+static bool is_healthy(const struct process *process, const struct cleanup *cleanup)
+{
+    return !cleanup->failed && process->conn != NULL && process->connected_at < cleanup->released_at;
+}
+
+/* Requires the token's next command before the engine is idle again. */
+static void make_due(const struct process *process, struct cleanup *cleanup)
+{
+    if (cleanup->unowned && !cleanup->unanswered && !cleanup->complete && cleanup->due_in == 0)
+        cleanup->due_in = process->output.idle_count + 1;
+}
+
+/* ---- commands and replies ---- */
+
+static void judge_release_written(struct sim *sim, const struct process *process, int verb, uint32_t token)
+{
+    const struct cleanup *cleanup = cleanup_of(sim, token);
+    if (process->core != &core_today || cleanup->failed)
+        return;
+    if (cleanup->due_in != 0 && cleanup->due_in <= process->output.idle_count)
+        sim_blame(sim, JUDGE_WIRE, "p%d: the %s of token %u was not ready when its call ended",
+                  process->index, judge_verb_name(verb), token);
+    if (verb == ARL_RELEASE && cleanup->last_user && uses_queue(process, cleanup))
+        sim_blame(sim, JUDGE_WIRE, "p%d: token %u bypasses the queue, but no call waits to serve it",
+                  process->index, token);
+    if (verb == ARL_LEAVE && !cleanup->unowned && is_healthy(process, cleanup) &&
+        process_now(process) < cleanup->gap_until)
+        sim_blame(sim, JUDGE_LIVENESS, "p%d: token %u leaves no gap for polling clients", process->index,
+                  token);
+    sim->seen[SEEN_ROLLBACK] |= cleanup->due_in != 0;
+    sim->seen[SEEN_ROLLBACK_IN_BARRIER] |= cleanup->due_in != 0 && process->output.in_barrier;
+}
+
+void judge_return_written(struct sim *sim, struct process *process, const struct arl_command *command)
+{
+    struct output_record *output = &process->output;
+    output->congested |=
+        command->verb == ARL_SCRIPT || sim->plan.key_length > 2 || process->silence.unanswered > OPEN_WINDOW;
+    output->in_barrier |= command->verb == ARL_TERM;
+    if (command->token == NULL)
+        return;
+    uint32_t token = ledger_find(sim, command->token);
+    struct cleanup *cleanup = cleanup_of(sim, token);
+    cleanup->has_channel = command->channel != 0;
+    if (!is_release(command->verb)) {
+        output->keys[command->key[1] - '0'].token = token;
+        return;
+    }
+    judge_release_written(sim, process, command->verb, token);
+    cleanup->due_in = 0;
+    cleanup->unanswered = true;
+}
+
+void judge_return_replied(struct sim *sim, struct process *process, const struct message *message)
+{
+    const struct server_command *command = &message->command;
+    const struct server_answer *answer = &message->answer;
+    struct cleanup *cleanup = cleanup_of(sim, command->token);
+    bool executed = answer->outcome == ARL_EXECUTED;
+    process->output.congested |= process_now(process) - message->local_at > PROMPT_REPLY;
+    process->output.in_barrier &= command->verb != ARL_TERM;
+    if (is_release(command->verb) || !ledger_token(&sim->ledger, command->token)->granted)
+        cleanup->failed |= !executed && answer->outcome != ARL_NO_SCRIPT;
+    if (!is_release(command->verb))
+        return;
+    cleanup->unanswered = false;
+    if (executed && command->verb == ARL_LEAVE) {
+        cleanup->complete |= answer->value != 0;
+    } else if (executed) { /* a successor that has made its attempt serves the queue in its turn */
+        bool followed = process->output.keys[command->key].token != command->token;
+        cleanup->complete |= followed || !uses_queue(process, cleanup);
+        cleanup->confirmed_at = process_now(process);
+    }
+    make_due(process, cleanup);
+}
+
+void judge_return_drained(struct process *process, const struct arl_output *out)
+{
+    struct output_record *output = &process->output;
+    if (process->silence.unanswered == 0)
+        output->congested = output->in_barrier = false;
+    output->idle_count += process->conn != NULL && !out->to_write && !output->congested;
+}
+
+/* ---- calls ---- */
+
+void judge_release_called(struct sim *sim, const struct task *task, arl_ns valid_until)
+{
+    struct token *token = ledger_token(&sim->ledger, task->token);
+    arl_ns now = process_now(task->process);
+    token->cleanup.released_at = sim->now;
+    token->cleanup.valid_until = valid_until;
+    if (task->want.yield_to_pollers && token->queued && now - task->granted_at >= LONG_HOLD)
+        token->cleanup.gap_until = now + LONGEST_GAP;
+}
+
+static void judge_released(struct sim *sim, const struct task *task)
+{
+    const struct cleanup *cleanup = cleanup_of(sim, task->token);
+    arl_ns now = process_now(task->process);
+    bool confirmed = cleanup->confirmed_at != 0;
+    if (!is_healthy(task->process, cleanup))
+        return;
+    bool slow_leave = confirmed && cleanup->unanswered && now - cleanup->confirmed_at >= LEAVE_TIMEOUT;
+    bool expired = !confirmed && now >= cleanup->valid_until; /* the other waiters notice that themselves */
+    bool forgotten = sim->now - cleanup->released_at > FORGET_AFTER;
+    if (!cleanup->complete && !slow_leave && !expired && !forgotten)
+        sim_blame(sim, JUDGE_WIRE, "p%d.%d: its release has returned, but token %u still owes a command",
+                  task->process->index, task->index, task->token);
+    sim->seen[SEEN_GAP] |= confirmed && cleanup->gap_until != 0;
+    sim->seen[SEEN_SLOW_LEAVE] |= slow_leave;
+}
+
+void judge_call_ended(struct sim *sim, const struct task *task, enum arl_cause cause)
+{
+    struct process *process = task->process;
+    uint32_t token = task->token;
+    if (process->core != &core_today || task->stage == STAGE_ENDED || cause == ARL_LOST)
+        return;
+    bool last_user = !task_shares_key(sim, task);
+    if (task->stage == STAGE_WAITING) {
+        process->output.keys[task->key].waiter_left_at = process_now(process);
+        token = process->output.keys[task->key].token;
+        if (!last_user || ledger_token(&sim->ledger, token)->granted)
+            return;
+    } else if (task->stage == STAGE_RELEASING && cause == ARL_DONE) {
+        judge_released(sim, task);
+    }
+    if (token == LEDGER_NOBODY || judge_believer(sim, token) != NULL) /* a local hand-off owes nothing */
+        return;
+    struct cleanup *cleanup = cleanup_of(sim, token);
+    cleanup->unowned = true;
+    cleanup->last_user = last_user && task->stage != STAGE_RELEASING;
+    make_due(process, cleanup);
+    sim->seen[SEEN_DROPPED_IN_GAP] |= cause == 0 && cleanup->confirmed_at != 0 && cleanup->due_in != 0;
+}
