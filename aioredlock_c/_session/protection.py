@@ -20,6 +20,8 @@ from .._transport.detect import effective_client, has_test_double, is_blocking, 
 from .._transport.relay import Relay
 
 MAX_REPLICAS = 1000
+MIN_RESTARTS = 2  # in a row until they are reported; a planned Sentinel failover causes one
+MIN_SAMPLE_INTERVAL = 0.02  # seconds; the server's clock may show no progress between closer replies
 
 
 @dataclass
@@ -36,6 +38,53 @@ class Protection:
         self._grace_ends_at = max(previous, ends_at)
         if ends_at > previous + self.grace / 2:  # estimates of the same end differ by the latency
             log.warning("%s", text)
+
+
+class GracePeriods:
+    """Notices that the grace period of one session's server keeps restarting. This affects only messages."""
+
+    def __init__(self, protection: Protection) -> None:
+        self._protection = protection
+        self._restarts = 0
+        self._seconds_left, self._sampled_at = 0.0, -math.inf  # the latter by clock.monotonic()
+
+    def record(self, text: str, seconds_left: float) -> None:
+        """Record and log that the engine has rejected a grant, with this text, because of a grace period."""
+        now = clock.monotonic()
+        if now < self._sampled_at + MIN_SAMPLE_INTERVAL:
+            return
+        was_reported = self._keeps_restarting()
+        if self._is_long_over():
+            self._restarts = 0
+        elif seconds_left >= self._seconds_left:  # both are by the server's clock, so latency has no effect
+            self._restarts += 1
+        self._seconds_left, self._sampled_at = seconds_left, now
+        if not self._keeps_restarting():
+            self._protection.warn_of_grace_period(text, seconds_left)
+        elif not was_reported:
+            log.warning("%s", self.explain(text))
+
+    def explain(self, text: str) -> str:
+        """Return the text of an error. That of a grace period is replaced if its time left would mislead."""
+        if not self._keeps_restarting() or not text.startswith("the grace period of protect_locks()"):
+            return text
+        cause = (
+            "A replica probably reconnects or syncs in a loop, which sync_full and sync_partial_ok in the primary's "
+            "INFO stats would show: repair or stop that replica. Otherwise look for"
+            if self._protection.replicas
+            else "Look for"
+        )
+        return (
+            f"the grace period of protect_locks() keeps restarting, at least {self._restarts} times so far, and no "
+            f"lock is granted until it has run for {self._protection.grace:g} s ({self._seconds_left:.1f} s left). "
+            f"{cause} repeated restarts or failovers of the server, or for deletions of the keys arl-term*"
+        )
+
+    def _is_long_over(self) -> bool:
+        return clock.monotonic() > self._sampled_at + self._seconds_left + self._protection.grace
+
+    def _keeps_restarting(self) -> bool:
+        return self._restarts >= MIN_RESTARTS and not self._is_long_over()
 
 
 # Not a PerPool, which compares by identity: a transparent proxy of a pool must not escape its protection.

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import socket
 import time
 
@@ -11,6 +12,7 @@ import redis.asyncio
 from support import fixtures
 from support.clusters import call
 from support.exclusion import assert_exclusive
+from support.forms import Form, done
 from support.protected import QUICK_SYNC, SlowLink, await_replicas, end_grace_period, replicated, suspended
 from support.servers import HOST, running_server
 from support.waiting import aeventually, eventually
@@ -231,3 +233,52 @@ def test_a_silent_replica_does_not_count(any_server):
     with replicated(any_server.kind) as (primary, replica), suspended(replica):
         eventually(lambda: call(primary, *term_command(TERM_KEY, 1)) == -1, 10)
         assert primary.admin().info("replication")["connected_slaves"] == 1
+
+
+# ---- a grace period that keeps restarting ----
+
+
+@pytest.mark.parametrize("threaded", [False, True])
+def test_a_replica_that_syncs_in_a_loop_is_reported(any_server, threaded, caplog):
+    def warnings():
+        return [each for each in caplog.records if "keeps restarting" in each.getMessage()]
+
+    async def error_of(lock):
+        with pytest.raises(redis.ResponseError) as raised:
+            await done(lock.acquire(blocking=False))
+        return str(raised.value)
+
+    async def seconds_left(lock, accept):
+        for _ in range(10_000):
+            found = re.search(r"([\d.]+) s left", text := await error_of(lock))
+            if found and accept(float(found[1])):
+                return text
+        pytest.fail(text)
+
+    async def reconnect_replica(lock):
+        def syncs():
+            counts = primary.admin().info("stats")
+            return counts["sync_full"] + counts["sync_partial_ok"]
+
+        text = await seconds_left(lock, lambda seconds: seconds < 599.9)
+        before = syncs()
+        primary.admin().client_kill_filter(_type="replica")
+        await aeventually(lambda: syncs() > before, 30)
+        await_replicas(primary, 1)
+        return text
+
+    async def main(client):
+        protect_locks(client, replicas=1, grace=600)
+        primary.admin().delete(TERM_KEY)
+        lock = form.Lock(client, "job")
+        for _ in range(2):
+            assert "keeps restarting" not in await reconnect_replica(lock)
+        for _ in range(2):
+            text = await reconnect_replica(lock)
+            assert "keeps restarting" in text and "replica" in text
+        await aeventually(warnings)
+        assert [each.levelname for each in warnings()] == ["WARNING"]
+
+    with replicated(any_server.kind) as (primary, _):
+        form = Form(threaded, primary)
+        form.run(main)
