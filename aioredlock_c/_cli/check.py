@@ -143,11 +143,12 @@ def _as_line(finding: Finding) -> str:
     return escape(f"{finding.status.value:<8} {finding.check:<12} {node}{finding.message}{remedy}")
 
 
-async def check(client: Redis, key: str | None = None, *, as_json: bool = False) -> int:
+async def check(client: Redis, server: str, key: str | None = None, *, as_json: bool = False) -> int:
     """Print whether locks work on a server or a cluster. Change no setting and leave no key.
 
     Args:
         client: An unused client of the server, or of any cluster node. It is switched to RESP2.
+        server: The client's URL without credentials. The first finding begins with it.
         key: The key of one of the application's locks, for a user whose keys are restricted. It is not accessed.
         as_json: Print one JSON array instead of text.
 
@@ -162,6 +163,7 @@ async def check(client: Redis, key: str | None = None, *, as_json: bool = False)
     options.update({name: None for name in options if "maint_notifications" in name}, protocol=2)
     async with Database(client) as database:
         findings = await _findings(database, key)
+    findings[0] = replace(findings[0], message=f"{server}: {findings[0].message}")
     if as_json:
         objects = (json.dumps(asdict(finding) | {"status": finding.status.value}) for finding in findings)
         print("[" + ",\n ".join(objects) + "]")

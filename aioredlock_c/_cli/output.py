@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from datetime import timedelta
 
 from redis.exceptions import RedisError
 
@@ -39,9 +38,26 @@ def note(line: str) -> None:
     print(escape(line), file=sys.stderr)
 
 
+def note_if_pattern(name: str) -> None:
+    """Explain why a name that looks like a glob pattern has matched nothing."""
+    if any(char in name for char in "*?["):
+        note(
+            f"'{name}' was read as the name of one lock, not as a pattern. "
+            f"To list the locks that match it, use: who --match={shell_word(name)}"
+        )
+
+
+def _rounded_age(seconds: int) -> str:
+    """A token's timestamp is accurate to 16 s, so seconds would suggest a precision that it lacks."""
+    if seconds < 45:
+        return "less than a minute"
+    hours, minutes = divmod(round(seconds / 60), 60)
+    return f"about {hours} h {minutes} min" if hours else f"about {minutes} min"
+
+
 def lease_summary(age: int | None, ttl_ms: int, waiting: int | None) -> str:
     """Describe a lease. `age` is in seconds; None means unknown."""
-    since = "" if age is None else f"asked for {timedelta(seconds=age)} ago; "
+    since = "" if age is None else f"requested {_rounded_age(age)} ago; "
     expiry = "for ever" if ttl_ms < 0 else f"for {ttl_ms / 1000:.1f} s, unless it is renewed"
     if waiting is None:
         return f"{since}{expiry}; the queue could not be read"

@@ -7,7 +7,7 @@ from redis.asyncio import Redis
 from .database import Database
 from .entries import MAX_TOKEN_BYTES, KeyEntry, Kind, Role
 from .lookup import Candidates, look_up
-from .output import EXIT_ERROR, EXIT_FREE, EXIT_OK, CommandError, escape, note, shell_word
+from .output import EXIT_ERROR, EXIT_FREE, EXIT_OK, CommandError, escape, note, note_if_pattern, shell_word
 from .revoke import Notification, Outcome, notify, revoke
 from .roles import remove_reader_id
 
@@ -143,6 +143,8 @@ async def release(
             note(f"{name}: left unchanged, because it is not recognized as a lock")
         if found.denied:
             note(f"Keys that this user may not read were skipped, such as '{next(iter(found.denied))}'.")
+        if not found.entries:
+            note_if_pattern(key)
         targets = [entry for entry in targets if entry.role is not Role.WAITING_WRITER]  # it enters next
         if dry_run and targets:
             for entry in targets:

@@ -30,6 +30,7 @@ from support.waiting import aeventually, eventually
 
 from aioredlock_c import Lock, __version__, holders, stats, sync
 from aioredlock_c.__main__ import main
+from aioredlock_c._cli.output import lease_summary
 
 TTL = 600
 
@@ -307,7 +308,7 @@ def test_the_holders_clock_is_ahead(cli: Cli, db: Any, lead: int) -> None:
     with db.pubsub() as holder:
         holder.subscribe("arl:abcdef:web-3:4711")
         assert holder.get_message(timeout=20)
-        assert cli("who").out.startswith("job  web-3:4711  asked for 0:00:00 ago;")
+        assert cli("who").out.startswith("job  web-3:4711  requested less than a minute ago;")
 
 
 def test_control_characters_are_escaped(cli: Cli, db: Any) -> None:
@@ -489,6 +490,37 @@ def test_a_bad_url_is_one_line_without_the_password(invoke: Cli, offline: None, 
 def test_usage_errors_show_no_password(invoke: Cli, offline: None, line: str) -> None:
     result = invoke(*line.replace("URL", "redis://:Zq1'#Zq2@host").split())
     assert result.status == 2 and "error: " in result.err and "Zq" not in result.out + result.err
+
+
+@pytest.mark.parametrize("scheme", ["redis", "VALKEYS", "redis+socket", "sentinel"])
+@pytest.mark.parametrize("options", [(), ("--url", "redis://other")])
+def test_check_refuses_a_url_as_its_name(
+    invoke: Cli, offline: None, scheme: str, options: tuple[str, ...]
+) -> None:
+    result = invoke("check", f"{scheme}://:Zq1@production", *options)
+    assert result.status == 2 and "with --url" in result.err and "Zq" not in result.err
+
+
+def test_check_names_the_server(cli: Cli, private: Server) -> None:
+    result = cli("check", url=user_url(private, "~* &* +@all"))
+    assert f"redis://{HOST}:{private.port}" in result.out.splitlines()[0] and "sesame" not in result.out
+
+
+@pytest.mark.parametrize("command", [("who",), ("release", "--force"), ("release", "--dry-run")])
+def test_a_pattern_as_the_name_mentions_match(cli: Cli, db: Any, command: tuple[str, ...]) -> None:
+    db.set("lock:a", token(), ex=TTL)
+    result = cli(*command, "lock:*")
+    assert (result.status, result.out) == (1, "nobody\n") and "--match='lock:*'" in result.err
+    assert db.exists("lock:a") and not cli(*command, "lock:b").err
+    db.set("lock:*", token(), ex=TTL)
+    assert "--match" not in cli(*command, "lock:*").err
+
+
+@pytest.mark.parametrize(
+    ("age", "text"), [(16, "less than a minute"), (1568, "about 26 min"), (7184, "about 2 h 0 min")]
+)
+def test_the_age_is_no_more_precise_than_a_token(age: int, text: str) -> None:
+    assert lease_summary(age, 1000, 0).startswith(f"requested {text} ago;")
 
 
 def test_valid_urls(cli: Cli, private: Server) -> None:

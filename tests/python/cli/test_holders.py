@@ -48,7 +48,7 @@ def test_for_how_long_still_and_how_many_wait(run: Run, server: Server, key: str
             await aeventually(lambda: stats(other)["queued_now"])
             status, lines = await call("who", key)
             assert (status, lines[0]) == (0, f"{socket.gethostname()}:{os.getpid()}")
-            told = r"asked for 0:00:(00|16) ago; for (59|60)\.\d s, .*; 1 process waits in the queue"
+            told = r"requested less than a minute ago; for (59|60)\.\d s, .*; 1 process waits in the queue"
             assert re.fullmatch(f"{key}: {told}", lines[1])
             waits.cancel()
             await asyncio.wait([waits])
