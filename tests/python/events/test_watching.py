@@ -7,14 +7,17 @@ import contextvars
 import threading
 from collections.abc import Iterator
 from typing import Any
+from unittest import mock
 
 import pytest
+import redis.asyncio
 import redis.exceptions
 from conftest import Run
 from support.clients import Client, client_of
 from support.servers import Server, free_port
 from support.waiting import aeventually
 
+import aioredlock_c
 from aioredlock_c import Lock, LockError, LockEvent, LockLostError, Redisson, Semaphore, sync, watch_locks
 from aioredlock_c.base import BaseLock
 
@@ -238,3 +241,27 @@ def test_what_cannot_be_watched(of: Any) -> None:
         watch_locks(print, of)
     with pytest.raises(TypeError, match="callback must be callable"):
         watch_locks(None)  # type: ignore[arg-type]
+
+
+def test_objects_that_would_match_no_lock() -> None:
+    client, sync_client = redis.asyncio.Redis(), redis.Redis()  # they never connect
+    ours = [
+        Lock(client, "job"),
+        sync.Lock(sync_client, "job"),
+        aioredlock_c.Redisson(client),
+        aioredlock_c.Semaphore(client, "api", 2),
+        aioredlock_c.ReadWriteLock(client, "job"),
+        sync.ReadWriteLock(sync_client, "job").read,
+        type("Subclass", (sync.RLock,), {})(sync_client, "job"),
+    ]
+    theirs = [client.connection_pool, client.pipeline(), sync_client.lock("job"), redis.Sentinel([])]
+    for of in *ours, *theirs, lambda: client, redis:
+        with pytest.raises(TypeError, match="of must be a lock class, a client or None"):
+            watch_locks(print, of)
+
+
+def test_whatever_may_be_a_client_can_be_watched() -> None:
+    cluster = redis.asyncio.RedisCluster("127.0.0.1", 1)  # it never connects
+    stubs = [mock.Mock(), mock.create_autospec(redis.Redis, instance=True), type("Stub", (), {})()]
+    for of in redis.Redis(), cluster, aioredlock_c.Relay(mock.AsyncMock()), *stubs:
+        watch_locks(print, of)()
