@@ -97,7 +97,9 @@ def test_a_loss_gives_the_length_of_the_lease(run, locks):
         assert await timed.acquire() and await renewed.acquire()
         locks.down()
         await locks.pass_time(31)
-        with pytest.raises(LockLostError, match=r"reached its timeout\. Increase timeout=30, call extend"):
+        with pytest.raises(
+            LockLostError, match=r"its timeout\. Increase timeout=30, call extend.*omit timeout"
+        ):
             timed.ensure_held()
         with pytest.raises(LockLostError, match=r"lease expired .* use a lease longer than 7\.5 s$"):
             renewed.ensure_held()
