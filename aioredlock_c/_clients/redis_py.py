@@ -16,6 +16,7 @@ _force_master_ip         to honor that argument of Sentinel
 _execute_command         to detect and bypass an override that rewrites keys
 _connection_kwargs       to give the copy of a pool its own connection arguments
 _created_connections     to tell whether creating a connection uses up a place in the pool
+_in_use_connections      to tell whether a pool is exhausted
 
 tests/python/transport/test_redis_py.py checks each name against the installed libraries.
 """
@@ -28,14 +29,16 @@ import copy
 import importlib
 import inspect
 import math
+import queue
 import socket
 import types
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Sized
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 import redis
+import redis.asyncio
 
 from .._compat.weak import WeakValues
 from .addresses import Address, AddressChooser, is_host_name
@@ -188,6 +191,15 @@ def counts_created_connections(pool: Pool) -> bool:
     return hasattr(pool, "_created_connections")
 
 
+def is_exhausted(pool: Pool) -> bool:
+    """Tell whether all connections of a pool are in use, according to the library's own records."""
+    in_use, size = getattr(pool, "_in_use_connections", None), max_connections(pool)
+    if isinstance(in_use, Sized) and size is not None:
+        return len(in_use) >= size
+    places = getattr(pool, "pool", None)  # of a BlockingConnectionPool
+    return isinstance(places, (queue.Queue, asyncio.Queue)) and places.empty()
+
+
 def empty_pool(pool: Pool, sentinel: Sentinel | None) -> Pool:
     """Return a copy of a pool that has the same class and settings, but no connections, mutexes or cache in common.
 
@@ -257,8 +269,15 @@ def sentinel_client(client: PooledClient, pool: Pool, service: str, primary: Add
 
 def get_connection_arguments(pool: Pool, command: str) -> tuple[str, ...]:
     """Return the arguments with which the pool's library calls `get_connection`."""
-    is_current = library_of(pool.connection_class) == "redis" and redis.VERSION[:2] >= (5, 3)
-    return () if is_current else (command,)
+    if library_of(pool.connection_class) != "redis":
+        return (command,)
+    # redis-py 5.3 has deprecated the argument. Its version is no guide: without its metadata it reports 99.99.99.
+    # A patch may hide the signature of one class, so several are read.
+    for cls in redis.ConnectionPool, redis.BlockingConnectionPool, redis.asyncio.ConnectionPool:
+        parameter = inspect.signature(cls.get_connection).parameters.get("command_name")
+        if parameter is not None and parameter.default is parameter.empty:
+            return (command,)
+    return ()
 
 
 # ---- retry policies ----

@@ -18,6 +18,7 @@ import weakref
 from .._clients.errors import is_outage, names_of, with_message
 from .._clients.redact import hidden
 from .._clients.redis_py import library_of, settings_of, text_of
+from .._compat import clock
 from .._keys import scratch_key
 from .._log import log
 from .._state import PerPool
@@ -25,6 +26,7 @@ from .._transport.base import Route
 from .._transport.resp import ErrorReply, Link, pipeline
 
 PROOF_KEY_TTL = 10.0  # seconds for the key that verifies a customized pool; it is normally deleted at once
+WAIT_WARNING_DELAY = 1.0  # seconds for the client's command until the wait is logged
 
 _CANNOT_VERIFY = "cannot verify that the client's customized connections reach the same data as locks"
 _REMEDY = (
@@ -48,6 +50,7 @@ class Proof:
         is_needed = not _proven_pools.get(pool) and route.is_customized()
         # That of the first caller, because overrides may read context variables. None if there is nothing to prove.
         self._context = contextvars.copy_context() if is_needed else None
+        self._has_warned = False
 
     async def require(self, link: Link, name: str) -> None:
         """Return if a new connection may be used for locks.
@@ -103,11 +106,23 @@ class Proof:
         # Text stays text, for a connection class that prepends a prefix.
         command = "SET", key if key.isascii() else key.encode(errors="surrogateescape"), "proof", *options
         handled = sys.exc_info()[1]
+        warning = clock.Timer(asyncio.get_running_loop(), WAIT_WARNING_DELAY, self._warn_of_wait)
         try:
             return await context.run(asyncio.Task, self._route.send_as_client(link, command))
         except Exception as error:
             failure = hidden(error, [text_of(settings_of(self._pool()).get("password") or "")], handled)
+        finally:
+            warning.cancel()
         text = self._route.redact(str(failure))
         if not library_of(type(failure)) and not is_outage(failure):
             return TypeError(f"{_CANNOT_VERIFY} ({type(failure).__name__}: {text}). {_REMEDY}")
         return with_message(failure, f"{_CANNOT_VERIFY}: {text}", self._route.errors.ConnectionError)
+
+    def _warn_of_wait(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "locks are waiting for a connection of the client's customized pool, or for its reply: they must "
+                "verify once that it reaches the same data as the lock connection. If the pool is exhausted, free a "
+                "connection, or give locks a client with a plain ConnectionPool"
+            )

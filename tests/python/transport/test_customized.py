@@ -349,6 +349,108 @@ def test_a_pool_with_another_structure_for_its_connections(any_server, database,
             pass
 
 
+def with_own_queue(base, size):
+    """Derive an asyncio pool that keeps its connections in a queue, and starts a cleaner at its first use."""
+
+    class Queued(base):
+        def __init__(self, *arguments, **options):
+            super().__init__(*arguments, **options)
+            self.places, self.cleaners = asyncio.LifoQueue(), []
+            for _ in range(size):
+                self.places.put_nowait(None)
+
+        async def get_connection(self, *arguments, **options):
+            if not hasattr(self, "has_cleaner"):
+                self.has_cleaner = True
+                self.cleaners.append(id(self))
+            connection = await self.places.get() or self.make_connection()
+            await connection.connect()
+            return connection
+
+        async def release(self, connection):
+            await connection.disconnect()
+            self.places.put_nowait(connection)
+
+    return Queued
+
+
+def test_nothing_is_left_in_a_pool_with_its_own_queue(run, at, key):
+    async def main():
+        async with Kind("redis.asyncio", "sentinel").opened(at) as stock:
+            client = stock.connection_pool.sentinel_manager.master_for(
+                stock.connection_pool.service_name,
+                connection_pool_class=with_own_queue(redis.asyncio.SentinelConnectionPool, 2),
+            )
+            async with aioredlock_c.Lock(client, key):
+                gc.collect()
+            assert await client.ping()
+            assert client.connection_pool.cleaners == [id(client.connection_pool)]
+
+    run(main)
+
+
+def test_a_pool_records_only_its_own_connections(any_server, key):
+    class Recording(redis.ConnectionPool):
+        def __init__(self, **options):
+            super().__init__(**options)
+            self.made = []
+
+        def make_connection(self):
+            self.made.append(connection := super().make_connection())
+            return connection
+
+    with redis.Redis.from_pool(pool := Recording(host=HOST, port=any_server.port)) as client:
+        with aioredlock_c.sync.Lock(client, key):
+            assert client.ping() and len(pool.made) == 1
+
+
+@each_kind
+@pytest.mark.parametrize("base", ["ConnectionPool", "BlockingConnectionPool"])
+def test_a_full_pool_that_overrides_get_connection(run, any_server, kind, base, key):
+    class Counting(getattr(importlib.import_module(kind.module), base)):
+        def get_connection(self, *arguments, **options):
+            return super().get_connection(*arguments, **options)
+
+    async def main():
+        pool = Counting(host=HOST, port=any_server.port, max_connections=1)
+        client = kind.client_class(connection_pool=pool)
+        listener = client.pubsub()
+        await resolved(listener.subscribe("news"))
+        await kind.lock_once(client, key)
+        await close(client)
+
+    run(main)
+
+
+def test_a_wait_for_the_pools_connection_is_logged(run, any_server, key, caplog):
+    kind = Kind("redis.asyncio", "tcp")
+
+    async def main():
+        pool = with_own_queue(redis.asyncio.ConnectionPool, 1)(host=HOST, port=any_server.port)
+        connection = await pool.get_connection()
+        locking = asyncio.ensure_future(kind.lock_once(redis.asyncio.Redis(connection_pool=pool), key))
+        await aeventually(lambda: "waiting for a connection of the client's customized pool" in caplog.text)
+        await pool.release(connection)
+        await locking
+
+    run(main)
+
+
+@pytest.mark.filterwarnings("ignore:Call to.*get_connection:DeprecationWarning")
+def test_an_old_redis_py_without_its_metadata(any_server, key, monkeypatch):
+    original = redis.ConnectionPool.get_connection
+
+    def get_connection(self, command_name, *keys, **options):  # as before version 5.3
+        return original(self, command_name)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(redis, "VERSION", (99, 99, 99))
+        patch.setattr(redis.ConnectionPool, "get_connection", get_connection)
+        client = client_with(Kind("redis", "tcp"), any_server, lambda connection: None)
+        with aioredlock_c.sync.Lock(client, key):
+            pass
+
+
 def test_a_key_that_disappears_is_no_mismatch(run, any_server, key, monkeypatch):
     kind, pipeline, deletions = Kind("redis.asyncio", "tcp"), proof.pipeline, []
 
