@@ -9,13 +9,30 @@ import weakref
 import pytest
 import redis
 from support.client_kinds import close, kinds
-from support.waiting import aeventually
+from support.waiting import aeventually, iterations
 
 from aioredlock_c._clients import redis_py
 from aioredlock_c._compat.event_loop import unread_data
 from aioredlock_c._transport.direct import DirectRoute
 
 each_kind = pytest.mark.parametrize("kind", kinds("tcp"), ids=str)
+
+
+def test_a_reset_before_the_session_has_the_socket_is_not_logged(run, any_server, monkeypatch, caplog):
+    """The protocol's _closed. Without its finalizer, this is as if the collector had finalized the future first."""
+    monkeypatch.setattr(asyncio.StreamReaderProtocol, "__del__", lambda self: None)
+
+    async def main():
+        client = redis.asyncio.Redis(host=any_server.host, port=any_server.port)
+        link = await DirectRoute(client.connection_pool).connect()
+        link.transport.get_protocol().connection_lost(ConnectionResetError("reset during the probe"))
+        link.transport.abort()
+        del link
+        await iterations(3)
+        gc.collect()
+
+    run(main)
+    assert "never retrieved" not in caplog.text
 
 
 @each_kind
