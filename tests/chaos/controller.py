@@ -18,7 +18,7 @@ from chaos import claims, judges
 from chaos.clock import watch_loop
 from chaos.faults import Injector
 from chaos.fleet import RegisterProcess, Worker, finish
-from chaos.plan import RATE, WORKERS, make_plan
+from chaos.plan import RATE, WORKERS, make_plan, with_migrations
 from chaos.proxy import HOST, ChaosProxy
 from chaos.records import Done, Hold, read_lines, read_logs
 from chaos.register import Visit
@@ -116,7 +116,10 @@ class Run:
         injector = Injector(self._workers, self._proxies, self._server, visit, dice)
         began = time.monotonic()
         tasks = []
-        for fault in make_plan(setup.seed, setup.plan, setup.span, setup.workers, setup.only):
+        faults = make_plan(setup.seed, setup.plan, setup.span, setup.workers, setup.only)
+        if setup.topology == "cluster" and not setup.only:
+            faults = with_migrations(faults, setup.seed, setup.span)
+        for fault in faults:
             await asyncio.sleep(max(0.0, began + fault.at - time.monotonic()))
             tasks.append(asyncio.ensure_future(injector.inject(fault)))
         await asyncio.gather(*tasks)

@@ -16,6 +16,7 @@ from chaos.proxy import ChaosProxy
 from chaos.records import Done
 from chaos.register import Visit
 from chaos.server import ChaosServer
+from chaos.topologies import ChaosCluster
 
 MARGIN = 0.15  # seconds of a lease that a stopped process has left when it goes on
 SHORTEST = 0.03  # seconds: a shorter stop is none
@@ -52,6 +53,7 @@ class Injector:
             "restart": self._restart,
             "restart_empty": self._restart,
             "silence": self._silence,
+            "migrate": self._migrate,
             "block": self._block,
             "delete": self._delete,
             "stop_beyond": self._stop_beyond,
@@ -151,6 +153,10 @@ class Injector:
     async def _silence(self, fault: Fault, done: Done) -> bool:
         await self.server.silence(fault.seconds)
         return True
+
+    async def _migrate(self, fault: Fault, done: Done) -> bool:
+        assert isinstance(self.server, ChaosCluster)
+        return await self.server.migrate(fault.seconds)
 
     async def _delete(self, fault: Fault, done: Done) -> bool:
         """Deletes a key in whose lease somebody believes, preferably not one that just ends."""

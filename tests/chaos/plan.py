@@ -30,6 +30,8 @@ UNSAFE = {
 }
 PLANS = {"safe": SAFE, "unsafe": UNSAFE}
 RATE = {"safe": 7.0, "unsafe": 4.5}  # faults a second
+MIGRATION_INTERVAL = 2.0  # seconds; on a cluster, in addition to the faults of either plan
+MIGRATION_SECONDS = 0.1, 1.5  # the shortest and the longest
 
 # How long each kind lasts at the shortest and at the longest, in seconds.
 _LASTS = {
@@ -104,6 +106,14 @@ def make_plan(seed: int, plan: str, span: float, workers: int = WORKERS, only: s
         seconds = dice.uniform(*_LASTS.get(kind, (0.0, 0.0)))
         faults.append(Fault(at, kind, worker, seconds, _amount(kind, dice), _way(kind, dice)))
     return faults
+
+
+def with_migrations(faults: list[Fault], seed: int, span: float) -> list[Fault]:
+    """Add slot migrations to a plan. Its other faults stay those that the seed has on every topology."""
+    dice = random.Random(f"{seed} migrations {span}")
+    starts = [(i + dice.random()) * MIGRATION_INTERVAL for i in range(int(span / MIGRATION_INTERVAL))]
+    migrations = [Fault(at, "migrate", -1, dice.uniform(*MIGRATION_SECONDS), 0.0, "") for at in starts]
+    return sorted(faults + migrations, key=lambda fault: fault.at)
 
 
 def seed_of_commit() -> int:

@@ -5,14 +5,19 @@ from __future__ import annotations
 import asyncio
 import random
 import subprocess
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
+from typing import TypeVar
 
 import redis.asyncio
+from redis.crc import key_slot
 from support.clusters import call, call_all, running_cluster
-from support.servers import start_server
+from support.servers import Server, start_server
 
 from chaos.server import HOST, ChaosServer, Route
+
+T = TypeVar("T")
 
 NEVER_MS = 86_400_000  # until an unresponsive server counts as failed
 
@@ -43,6 +48,7 @@ class ChaosCluster(ChaosServer):
         super().__init__(kind, directory, keep)
         self._stack = ExitStack()
         self._dice = random.Random(0)
+        self._migrating = asyncio.Lock()
 
     async def start(self) -> None:
         self._cluster = self._stack.enter_context(running_cluster(self.kind))
@@ -63,6 +69,36 @@ class ChaosCluster(ChaosServer):
         async with self._one_at_a_time:
             for node in self._cluster.primaries:
                 await asyncio.to_thread(call_all, node, commands + [("FLUSHALL",)] * (not self._keep))
+
+    async def migrate(self, seconds: float) -> bool:
+        """Move the slot of a random key to another primary. Return False if there is no key.
+
+        For a third of `seconds` each, none, half and all of the slot's keys are on the target. Other faults may occur
+        between these steps.
+        """
+        async with self._migrating:
+            primaries = self._dice.sample(self._cluster.primaries, len(self._cluster.primaries))
+            for source in primaries:
+                if key := await self._step(call, source, "RANDOMKEY"):
+                    break
+            else:
+                return False
+            target = next(each for each in primaries if each is not source)
+            slot = key_slot(key.encode())
+            for step in self._cluster.begin_move, self._move_half, self._cluster.move_keys:
+                await self._step(step, slot, target)
+                await asyncio.sleep(seconds / 3)
+            await self._step(self._cluster.end_move, slot, target)
+            return True
+
+    async def _step(self, function: Callable[..., T], *arguments: object) -> T:
+        async with self._one_at_a_time:
+            return await asyncio.to_thread(function, *arguments)
+
+    def _move_half(self, slot: int, target: Server) -> None:
+        source = self._cluster.owner(slot)
+        if keys := call(source, "CLUSTER GETKEYSINSLOT", slot, 100)[::2]:
+            call(source, "MIGRATE", HOST, target.port, "", 0, 10_000, "KEYS", *keys)
 
     def _process_to_silence(self) -> subprocess.Popen[bytes]:
         return self._dice.choice(self._cluster.primaries).process
