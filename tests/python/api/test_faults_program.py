@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-import signal
 import sys
 import threading
 import time
@@ -384,9 +383,12 @@ def test_a_collection_in_the_midst_of_a_call_leaves_its_frames_whole(
 
 
 @pytest.mark.wall_clock
-def test_an_interrupt_while_the_loop_is_woken_costs_no_waiter(any_server: Server, key: str) -> None:
-    """A thread takes in that a lock is passed on, and cannot tell the loop; the interrupt is raised later."""
-    struck: list[int] = []
+def test_an_interrupt_while_the_loop_is_woken_costs_no_waiter(any_server, key, monkeypatch) -> None:
+    """A thread takes in that a lock is passed on, and cannot tell the loop.
+
+    On the main thread the interrupt would be raised later. No handler runs on other threads, so it is only reported.
+    """
+    struck: list[object] = []
     strikes = iter([True, True])
 
     async def main() -> None:
@@ -413,12 +415,9 @@ def test_an_interrupt_while_the_loop_is_woken_costs_no_waiter(any_server: Server
             assert await asyncio.wait_for(task, 2)
             await following.release()
 
-    before = signal.signal(signal.SIGINT, lambda number, frame: struck.append(number))
-    try:
-        asyncio.run(main())
-    finally:
-        signal.signal(signal.SIGINT, before)
-    assert False in struck and signal.SIGINT in struck and next(strikes, None) is None
+    monkeypatch.setattr("sys.unraisablehook", lambda event: struck.append(event.exc_type))
+    asyncio.run(main())
+    assert False in struck and KeyboardInterrupt in struck and next(strikes, None) is None
 
 
 # ---- how interpreters end ----

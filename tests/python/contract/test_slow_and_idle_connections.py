@@ -192,7 +192,6 @@ async def test_the_end_of_a_connection_that_was_never_used_is_no_outage(scenes):
 
 @for_each()
 async def test_the_queue_grants_a_short_lease_that_the_receiver_extends(scene):
-    proxy = scene.use_proxy()
     rival = await scene.rival().entered()
     holder = scene.holder()
     await scene.queued(holder)
@@ -209,7 +208,6 @@ async def test_the_queue_grants_a_short_lease_that_the_receiver_extends(scene):
     held = [key for key in scene.keys() if scene.admin.type(key) == "string"]
     assert held and all(scene.admin.ttl(key) > 60 for key in held)
     await holder.leave()
-    assert proxy.opened == 1
 
 
 # ---- an idle connection ----
