@@ -1,4 +1,7 @@
-/* dice.h - everything that a schedule leaves to chance comes from here, and so from its seed. */
+/* dice.h - everything that a schedule leaves to chance comes from here, and so from its seed.
+ *
+ * C leaves the order of a call's arguments, of an initializer's members and of most operands to the compiler. Draw
+ * at most once among them, also through other functions, or a seed will differ between compilers and processors. */
 #ifndef SIM_DICE_H
 #define SIM_DICE_H
 
