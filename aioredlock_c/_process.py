@@ -11,9 +11,12 @@ from ._compat.cpython import (
     raise_interruption_of_fork,
     register_at_fork,
 )
+from ._compat.subinterpreters import IS_SUBINTERPRETER
+from ._compat.threads import end_threads
 from ._core import _fork_generation, _forked
 
 JOIN_TIMEOUT = 1.0  # seconds that a fork waits for each thread to end
+END_TIMEOUT = 3.0  # seconds that the end of a subinterpreter waits for all threads together
 
 
 class Service(Protocol):
@@ -125,6 +128,8 @@ def _stop() -> None:
     notice_fork()
     for service in reversed(_services):
         service.stop()
+    if IS_SUBINTERPRETER:
+        end_threads(END_TIMEOUT)
 
 
 register_at_fork(

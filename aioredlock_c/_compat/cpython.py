@@ -15,6 +15,8 @@ from collections.abc import Callable
 
 from .._core import _call_pending, _call_until_done, _leak, _set_signal_test
 
+_threads_forbidden = False
+
 
 def leak(*objects: object) -> None:
     """Keep objects from ever being finalized, even at interpreter shutdown.
@@ -23,6 +25,12 @@ def leak(*objects: object) -> None:
     parent's sockets. At exit, the finalizers of a running loop and its transports would emit ResourceWarnings.
     """
     _leak(objects)
+
+
+def forbid_threads() -> None:
+    """Make `start_thread` fail from now on, as it does at exit in CPython 3.12."""
+    global _threads_forbidden
+    _threads_forbidden = True
 
 
 def start_thread(thread: threading.Thread) -> None:
@@ -35,6 +43,11 @@ def start_thread(thread: threading.Thread) -> None:
     Raises:
         RuntimeError: The process cannot start another thread.
     """
+    if _threads_forbidden:
+        raise RuntimeError(
+            f"Cannot start the thread {thread.name!r} during interpreter shutdown. "
+            "Use an atexit handler instead of a finalizer."
+        )
     already_handling = sys.exc_info()[1]
     try:
         contextvars.Context().run(thread.start)

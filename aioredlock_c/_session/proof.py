@@ -9,7 +9,6 @@ connected to a replica. No lock is granted while the outcome is unknown.
 
 from __future__ import annotations
 
-import asyncio
 import contextvars
 import secrets
 import sys
@@ -19,6 +18,7 @@ from .._clients.errors import is_outage, names_of, with_message
 from .._clients.redact import hidden
 from .._clients.redis_py import library_of, settings_of, text_of
 from .._compat import clock
+from .._compat.event_loop import new_task, require_loop
 from .._keys import scratch_key
 from .._log import log
 from .._state import PerPool
@@ -106,9 +106,9 @@ class Proof:
         # Text stays text, for a connection class that prepends a prefix.
         command = "SET", key if key.isascii() else key.encode(errors="surrogateescape"), "proof", *options
         handled = sys.exc_info()[1]
-        warning = clock.Timer(asyncio.get_running_loop(), WAIT_WARNING_DELAY, self._warn_of_wait)
+        warning = clock.Timer(require_loop(), WAIT_WARNING_DELAY, self._warn_of_wait)
         try:
-            return await context.run(asyncio.Task, self._route.send_as_client(link, command))
+            return await context.run(new_task, require_loop(), self._route.send_as_client(link, command))
         except Exception as error:
             failure = hidden(error, [text_of(settings_of(self._pool()).get("password") or "")], handled)
         finally:

@@ -1,0 +1,46 @@
+"""Workarounds for processes with several interpreters, such as those of Apache's mod_wsgi.
+
+Before CPython 3.12, the C part of asyncio has one state for all interpreters, which has two effects. Its cache of the
+running loop mistakes a thread for the one with the same number in another interpreter. And its futures and tasks use
+the `CancelledError` of the interpreter that imported asyncio first, which no `except` clause of the others matches.
+The package's own event loops avoid both. The application's loops cannot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import types
+import weakref
+
+from .._core import _claim_asyncio, _is_subinterpreter
+
+IS_SUBINTERPRETER = _is_subinterpreter()
+_SHARES_ASYNCIO = sys.version_info < (3, 12) and isinstance(
+    asyncio._get_running_loop, types.BuiltinFunctionType
+)
+# The C part creates its set of tasks in the interpreter whose exceptions it uses, and each has its own WeakSet class.
+HAS_FOREIGN_FUTURES = _SHARES_ASYNCIO and not isinstance(vars(asyncio.tasks)["_all_tasks"], weakref.WeakSet)
+
+
+def all_tasks() -> set[asyncio.Task[object]]:
+    """Like `asyncio.all_tasks`, which fails once the interpreter that created the set of tasks has ended."""
+    if not HAS_FOREIGN_FUTURES:
+        return asyncio.all_tasks()
+    loop = asyncio.get_running_loop()
+    tasks = [reference() for reference in vars(asyncio.tasks)["_all_tasks"].data.copy()]
+    return {task for task in tasks if task is not None and task._loop is loop and not task.done()}
+
+
+def claim_asyncio(name: str) -> None:
+    """Reserve locks on the application's event loops for this interpreter until it ends, if only one can have them.
+
+    Raises:
+        RuntimeError: Another interpreter has reserved them.
+    """
+    if _SHARES_ASYNCIO and not _claim_asyncio():
+        raise RuntimeError(
+            f"lock {name!r}: another interpreter of this process already uses asyncio locks, and before CPython 3.12 "
+            "asyncio confuses the event loops of different interpreters. Under mod_wsgi, give each application its "
+            "own WSGIDaemonProcess and set WSGIApplicationGroup %{GLOBAL}. Or use aioredlock_c.sync, or a newer Python"
+        )
