@@ -2,7 +2,8 @@
 # prepare.sh PYTHON WHAT... - makes sure that the system has the packages that `make` needs.
 #
 # WHAT: build (Python 3.10, its venv module and headers, a C compiler), test (cmocka), lint (gcc and clang),
-# model (spin), network (iproute2 and nftables), cross (MinGW and clang), wine.
+# model (spin), network (iproute2 and nftables), cross (MinGW and clang), wine, arm (a cross-compiler and QEMU),
+# musl (its compiler, and the tools that build CPython).
 # As root, it installs missing packages with the system's package manager. Otherwise it prints the command that does
 # so, and exits with status 1.
 set -eu
@@ -29,7 +30,8 @@ runs()
     command -v "$1" >/dev/null 2>&1
 }
 
-# Sets $missing to generic names: python venv headers compiler cmocka gcc clang spin iproute2 nftables mingw wine.
+# Sets $missing to generic names: python venv headers compiler cmocka gcc clang spin iproute2 nftables mingw wine
+# aarch64 qemu musl patchelf perl bzip2 xz keyring.
 look()
 {
     missing=
@@ -75,6 +77,23 @@ look()
         wine)
             runs wine && runs wineserver || missing="$missing wine"
             ;;
+        arm | musl)
+            if [ "$(uname -sm)" != "Linux x86_64" ] || ! runs apt-get; then
+                echo "The tests for $what download Debian's sources, which needs Debian or Ubuntu on x86-64." >&2
+                exit 1
+            fi
+            [ -f /usr/share/keyrings/debian-archive-keyring.gpg ] || missing="$missing keyring"
+            runs xz || missing="$missing xz"
+            if [ "$what" = arm ]; then
+                runs aarch64-linux-gnu-gcc && [ -f /usr/aarch64-linux-gnu/include/stdlib.h ] || missing="$missing aarch64"
+                runs qemu-aarch64 || missing="$missing qemu"
+            else
+                runs musl-gcc || missing="$missing musl"
+                runs patchelf || missing="$missing patchelf"
+                runs bzip2 || missing="$missing bzip2"
+                perl -MFindBin -e 1 2>/dev/null || missing="$missing perl" # for OpenSSL; perl-base is not enough
+            fi
+            ;;
         esac
     done
 }
@@ -95,6 +114,11 @@ package()
     apt-get:cmocka) echo libcmocka-dev ;;
     apt-get:mingw) echo gcc-mingw-w64-x86-64-win32 ;;
     apt-get:wine) echo wine wine64 ;;
+    apt-get:aarch64) echo gcc-aarch64-linux-gnu libc6-dev-arm64-cross ;;
+    apt-get:qemu) echo qemu-user ;;
+    apt-get:musl) echo musl-tools ;;
+    apt-get:xz) echo xz-utils ;;
+    apt-get:keyring) echo debian-archive-keyring ;;
     dnf:iproute2) echo iproute ;;
     dnf:mingw) echo mingw64-gcc ;;
     apk:mingw) echo mingw-w64-gcc ;;

@@ -2,7 +2,7 @@
 # libFuzzer or with replay.c. Called by the Makefile at the root, from there:
 #
 #   make -f tests/fuzz/Makefile fuzz [FUZZ_SECONDS=60] [FUZZ_TARGETS="resp engine"] [FUZZ_CC=clang]
-#   make -f tests/fuzz/Makefile replay|compile [SANITIZE=address,undefined] [WERROR=1]
+#   make -f tests/fuzz/Makefile replay|compile [SANITIZE=address,undefined] [WERROR=1] [RUNNER=emulator]
 #   make -f tests/fuzz/Makefile minimise
 #
 # tests/fuzz/corpus.tar.gz holds inputs that reach all that was reached, a folder for each target; it is unpacked into
@@ -63,7 +63,7 @@ $(KEPT)/.unpacked: tests/fuzz/corpus.tar.gz
 replay: compile $(KEPT)/.unpacked
 	@for target in $(FUZZ_TARGETS); do \
 	    log=$(OUT)/fuzz_$$target.log; \
-	    $(OUT)/fuzz_$$target $(KEPT)/$$target >$$log 2>&1 || { tail -n 60 $$log; exit 1; }; \
+	    $(RUNNER) $(OUT)/fuzz_$$target $(KEPT)/$$target >$$log 2>&1 || { tail -n 60 $$log; exit 1; }; \
 	    printf 'fuzz_%-27s %s\n' $$target "$$(tail -n 1 $$log)"; \
 	done
 

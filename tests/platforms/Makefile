@@ -3,7 +3,8 @@
 #
 #   make -f tests/platforms/Makefile compile|wine PY=.venv/bin/python [CROSS_PYTHON=3.12] [ARGS='-k name']
 #
-# Everything goes to build/platforms, including the caches of micromamba and Zig and the Wine prefix.
+# Everything goes to build/platforms, including the caches of micromamba and Zig and the Wine prefix. linux.mk has
+# the tests for ARM and musl.
 
 .DEFAULT_GOAL := compile
 .DELETE_ON_ERROR:

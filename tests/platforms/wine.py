@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio.proactor_events
 import asyncio.selector_events
-import ctypes
 import sys
 import threading
 
 
 def is_wine():
-    return sys.platform == "win32" and hasattr(ctypes.cdll.ntdll, "wine_get_version")
+    if sys.platform != "win32":
+        return False
+    import ctypes  # the CPython for musl lacks it
+
+    return hasattr(ctypes.cdll.ntdll, "wine_get_version")
 
 
 def serialize_wakeups():
