@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from typing import Protocol
 
 from ._compat.cpython import (
     call_after_exit_handlers,
     call_after_fork_returns,
+    forbid_threads,
     raise_interruption_of_fork,
     register_at_fork,
 )
-from ._compat.subinterpreters import IS_SUBINTERPRETER
-from ._compat.threads import end_threads
+from ._compat.subinterpreters import IS_SUBINTERPRETER, call_before_mod_wsgi_frees_threads
+from ._compat.threads import join_threads
 from ._core import _fork_generation, _forked
 
 JOIN_TIMEOUT = 1.0  # seconds that a fork waits for each thread to end
@@ -129,7 +131,18 @@ def _stop() -> None:
     for service in reversed(_services):
         service.stop()
     if IS_SUBINTERPRETER:
-        end_threads(END_TIMEOUT)
+        forbid_threads()
+        join_threads(END_TIMEOUT)
+
+
+def _end_threads_early() -> None:
+    """End the threads before the exit handlers, which start them again if they need them."""
+    for service in reversed(_services):
+        if sys.version_info[:2] == (3, 12):  # it starts no threads at exit, so their work there is due now
+            service.stop()
+        else:
+            service.pause()
+    join_threads(END_TIMEOUT)
 
 
 register_at_fork(
@@ -137,3 +150,4 @@ register_at_fork(
 )
 call_after_fork_returns(_end_fork)
 call_after_exit_handlers(_stop)
+call_before_mod_wsgi_frees_threads(_end_threads_early)

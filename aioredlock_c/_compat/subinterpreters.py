@@ -12,6 +12,7 @@ import asyncio
 import sys
 import types
 import weakref
+from collections.abc import Callable
 
 from .._core import _claim_asyncio, _is_subinterpreter
 
@@ -44,3 +45,37 @@ def claim_asyncio(name: str) -> None:
             "asyncio confuses the event loops of different interpreters. Under mod_wsgi, give each application its "
             "own WSGIDaemonProcess and set WSGIApplicationGroup %{GLOBAL}. Or use aioredlock_c.sync, or a newer Python"
         )
+
+
+def call_before_mod_wsgi_frees_threads(callback: Callable[[], object]) -> None:
+    """Call `callback` whenever a process that mod_wsgi is stopping has no request left in this subinterpreter.
+
+    From version 6 on, mod_wsgi frees the state of all threads before the exit handlers run. Its event for the stop is
+    the last chance to end ours, but requests may still be running then.
+    """
+    host = sys.modules.get("mod_wsgi")
+    if not IS_SUBINTERPRETER or host is None or getattr(host, "version", ()) < (6,):
+        return
+    finished: set[object] = set()  # a request stays in `active_requests` for a moment after its event
+    stopping = False
+
+    def call_if_idle() -> None:
+        if stopping and host.active_requests.keys() <= finished:
+            callback()
+
+    def on_stop(name: str, **details: object) -> None:
+        nonlocal stopping
+        stopping = True
+        call_if_idle()
+
+    def on_event(name: str, request_id: object = None, **details: object) -> None:
+        if name == "process_stopping":
+            host.subscribe_shutdown(
+                on_stop
+            )  # only now, to follow the application's subscribers, which may use locks
+        elif name == "request_finished":
+            finished.add(request_id)
+            finished.intersection_update(host.active_requests)
+            call_if_idle()
+
+    host.subscribe_events(on_event)
