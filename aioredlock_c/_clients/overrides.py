@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import operator
 import sys
 from collections.abc import Callable
 from types import FunctionType, MethodType
@@ -19,6 +20,9 @@ _NOT_THE_APPLICATION = LIBRARIES | sys.stdlib_module_names
 
 # By id(). Every query checks its client, so the usual result is cached.
 _library_functions: dict[int, FunctionType] = {}
+
+# The members of a library's class when it last had no patch. Examining them took a sixth of a new client's first lock.
+_unpatched_members: dict[type, tuple[object, ...]] = {}
 
 # Pools with a client that has rewritten a key. All clients of a pool share one session.
 _rewriting_pools: PerPool[bool] = PerPool()
@@ -79,7 +83,7 @@ def is_customized(target: object) -> bool:
         package = base.__module__.partition(".")[0]
         if package not in _NOT_THE_APPLICATION or (base is cls and package not in LIBRARIES):
             return True
-        if package in LIBRARIES and any(map(_is_patch, tuple(vars(base).values()))):
+        if package in LIBRARIES and _is_patched(base):
             return True
     return False
 
@@ -90,6 +94,16 @@ def patched_methods(target: object) -> set[str]:
     return {name for name in names if inspect.isroutine(getattr(type(target), name, None))} - {
         "re_auth_callback"
     }
+
+
+def _is_patched(cls: type) -> bool:
+    members, known = tuple(vars(cls).values()), _unpatched_members.get(cls, ())
+    if len(members) == len(known) and all(map(operator.is_, members, known)):
+        return False
+    if any(map(_is_patch, members)):
+        return True
+    _unpatched_members[cls] = members
+    return False
 
 
 def _is_patch(member: object) -> bool:
