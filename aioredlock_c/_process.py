@@ -10,7 +10,6 @@ from ._compat.cpython import (
     call_after_exit_handlers,
     call_after_fork_returns,
     forbid_threads,
-    raise_interruption_of_fork,
     register_at_fork,
 )
 from ._compat.subinterpreters import IS_SUBINTERPRETER, call_before_mod_wsgi_frees_threads
@@ -120,12 +119,6 @@ def _resume() -> None:
             service.resume()
 
 
-def _end_fork() -> None:
-    """Run on the main thread, in the parent and in the child, as soon as `os.fork()` has returned."""
-    _resume()
-    raise_interruption_of_fork()
-
-
 def _stop() -> None:
     notice_fork()
     for service in reversed(_services):
@@ -148,6 +141,6 @@ def _end_threads_early() -> None:
 register_at_fork(
     before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
 )
-call_after_fork_returns(_end_fork)
+call_after_fork_returns(_resume)
 call_after_exit_handlers(_stop)
 call_before_mod_wsgi_frees_threads(_end_threads_early)

@@ -107,7 +107,9 @@ class _CallbackService:
                     "dropped %d log records and events: a log handler or watch_locks callback is too slow",
                     dropped,
                 )
-        except BaseException:
+        except BaseException as error:
+            if threads.pass_on_interruption(error):
+                return
             with contextlib.suppress(BaseException):  # a broken log handler fails again
                 _logger.exception("a log handler or callback raised an exception")
 
