@@ -15,6 +15,8 @@ class Difference(enum.Enum):
     OUTAGES = "A wait continues through an outage"
     SELF_DEADLOCK = "A self-deadlock raises RuntimeError"
     VALIDATION = "Invalid values are rejected at once"
+    TOKEN = "The token is a UUID of version 8"
+    FAILING_OVERRIDE = "A renewed lock is released even if an overridden do_release() raises (synchronous)"
     SUBCLASSES = "Exceptions are more specific"
     BLOCK_ERROR_WINS = "An exception from the block takes precedence"
     HOLD_KEEPS_KEY = "A held lock keeps its key and client"
