@@ -6,12 +6,8 @@ import sys
 import threading
 from typing import Protocol
 
-from ._compat.cpython import (
-    call_after_exit_handlers,
-    call_after_fork_returns,
-    forbid_threads,
-    register_at_fork,
-)
+from ._compat.cpython import call_after_exit_handlers, forbid_threads
+from ._compat.fork_hooks import call_after_fork_returns, register_at_fork
 from ._compat.subinterpreters import IS_SUBINTERPRETER, call_before_mod_wsgi_frees_threads
 from ._compat.threads import join_threads
 from ._core import _fork_generation, _forked

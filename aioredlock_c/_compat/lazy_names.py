@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Mapping
 from importlib import import_module
 
-from .cpython import register_at_fork
+from .fork_hooks import register_at_fork
 
 
 def lazy_names(

@@ -70,9 +70,8 @@ def call_before_mod_wsgi_frees_threads(callback: Callable[[], object]) -> None:
 
     def on_event(name: str, request_id: object = None, **details: object) -> None:
         if name == "process_stopping":
-            host.subscribe_shutdown(
-                on_stop
-            )  # only now, to follow the application's subscribers, which may use locks
+            # Subscribing only now puts us after the application's subscribers, which may use locks.
+            host.subscribe_shutdown(on_stop)
         elif name == "request_finished":
             finished.add(request_id)
             finished.intersection_update(host.active_requests)
