@@ -1,6 +1,7 @@
 """A distant server, and a connection that is rarely used. Neither changes what a call returns."""
 
 import asyncio
+import gc
 import time
 from dataclasses import replace
 
@@ -71,9 +72,18 @@ async def test_a_refused_connection_raises_at_the_deadline(scene):
     assert 0.5 <= time.monotonic() - started_at < 5
 
 
+@pytest.fixture
+def no_collections():
+    """On a busy machine, a full collection pauses the loop for so long that the process counts as frozen."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
 @for_all_of(SELECTED, spare_permits=False)
 @pytest.mark.slow
 @pytest.mark.wall_clock
+@pytest.mark.usefixtures("no_collections")
 @pytest.mark.parametrize("connected", [False, True], ids=["new", "connected"])
 async def test_only_the_first_call_waits_for_an_attempt_on_a_silent_server(scene, connected):
     attempt = 3  # seconds
