@@ -29,7 +29,7 @@ def register_at_fork(**hooks: Callable[[], object]) -> None:
 
 
 def call_after_fork_returns(callback: Callable[[], object]) -> None:
-    """Call `callback` on the parent's main thread after each `os.fork()`.
+    """Call `callback` on the parent's main thread after each `os.fork()`, once or several times.
 
     CPython counts threads after the fork hooks and warns if there are several, so a hook must not start one.
     """
@@ -43,14 +43,14 @@ def call_after_fork_returns(callback: Callable[[], object]) -> None:
         _interruptions.clear()
         _fork_call.clear()
 
-    def finish() -> None:
+    def finish() -> bool:
         try:
             callback()
         except Exception:
             # C repeats only for a signal handler that it recognizes, and this one may have uninstalled itself.
             callback()
             raise
-        _raise_interruption()
+        return _raise_interruption()
 
     register_at_fork(before=note_caller, after_in_child=forget_parent)
     if sys.platform != "win32":
@@ -58,14 +58,18 @@ def call_after_fork_returns(callback: Callable[[], object]) -> None:
         os.register_at_fork(after_in_parent=functools.partial(_call_pending, finish))
 
 
-def _raise_interruption() -> None:
-    """Raise what a signal handler has raised in a fork hook, but not inside the application's own hooks."""
+def _raise_interruption() -> bool:
+    """Raise what a signal handler has raised in a fork hook.
+
+    Returns:
+        True if this must be tried again later, because the application's own hooks are still running.
+    """
     if _interruptions and _is_inside_fork():
-        _call_pending(_raise_interruption)
-        return
+        return True
     _fork_call.clear()
     if _interruptions:
         raise _interruptions.pop()
+    return False
 
 
 def _is_inside_fork() -> bool:

@@ -21,12 +21,31 @@ PyObject *signals_take(struct module_state *state)
     return error;
 }
 
+/* Returns whether this thread runs a __del__ method, whose exceptions Python discards. One often follows
+ * our own finalizers, because the application drops a client together with its locks. */
+static bool is_inside_finalizer(void)
+{
+    PyFrameObject *frame = PyThreadState_GetFrame(PyThreadState_Get());
+    bool found = false;
+
+    while (frame != NULL && !found) {
+        PyCodeObject *code = PyFrame_GetCode(frame);
+        found = PyUnicode_CompareWithASCIIString(code->co_name, "__del__") == 0;
+        Py_DECREF(code);
+        Py_SETREF(frame, PyFrame_GetBack(frame));
+    }
+    Py_XDECREF(frame);
+    return found;
+}
+
 /* A pending call, which runs on the main thread. `argument` is a tuple of the exception and of its thread. */
 static int raise_pending(void *argument)
 {
     PyObject *pair = argument;
     bool is_same_thread = PyLong_AsUnsignedLong(PyTuple_GET_ITEM(pair, 1)) == PyThread_get_thread_ident();
 
+    if (is_same_thread && is_inside_finalizer() && Py_AddPendingCall(raise_pending, pair) == 0)
+        return 0;
     PyErr_SetRaisedException(Py_NewRef(PyTuple_GET_ITEM(pair, 0)));
     Py_DECREF(pair);
     if (is_same_thread)

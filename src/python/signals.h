@@ -13,7 +13,8 @@
  * changes nothing. */
 PyObject *signals_take(struct module_state *state);
 
-/* Raises the exception again before this thread's next Python instruction. Steals it; accepts NULL. */
+/* Raises the exception again before this thread's next Python instruction outside of a __del__ method.
+ * Steals it; accepts NULL. */
 void signals_raise_later(PyObject *error);
 
 /* Like PyErr_Clear, but a signal handler's exception is raised again later. */
