@@ -14,9 +14,15 @@ static bool is_judged(const struct task *task)
            task->stage == STAGE_WAITING;
 }
 
+/* arl_key_holder would hash the key, which is very long in some schedules, after every input. */
 static bool has_holder(const struct task *task)
 {
-    return arl_key_holder(task->process->engine, task->want.key, task->want.key_length) != NULL;
+    for (int i = 0; i < TASKS_MAX; i++) {
+        const struct task *other = &task->process->tasks[i];
+        if (other->key == task->key && judge_belief_until(other) != 0)
+            return true;
+    }
+    return false;
 }
 
 /* Returns when (ns, local) the task called arl_acquire. */
