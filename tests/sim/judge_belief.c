@@ -83,7 +83,7 @@ static bool should_know(const struct sim *sim, const struct process *process, in
            judge_is_undisturbed(sim, process, sim->now - CONFIRMS - 4 * sim->plan.delay);
 }
 
-static void judge_task(struct sim *sim, const struct process *process, const struct task *task)
+static void judge_task(struct sim *sim, const struct process *process, struct task *task)
 {
     arl_ns until = judge_belief_until(task), now = process_now(process);
     if (!agrees(task))
@@ -100,6 +100,7 @@ static void judge_task(struct sim *sim, const struct process *process, const str
     if (sim->plan.failover)
         judge_exclusion(sim, task, token);
     judge_timed_holder(sim, task);
+    judge_limit_holder(sim, task);
     if (ledger_token(&sim->ledger, token)->lost)
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, which was reported lost", process->index,
                   task->index, token);
@@ -175,6 +176,7 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
     bool lost = event->cause == ARL_LOST, reason = lost || event->cause == ARL_NOT_OWNED;
     int process = task->process->index;
     judge_timed_event(sim, task, event);
+    judge_limit_event(sim, task, event);
     judge_failover_event(sim, task, event);
     judge_barrier_event(sim, task, event);
     if (event->kind == ARL_EVENT_EXTENDED) {
@@ -189,7 +191,7 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
     if (lost != (task->stage == STAGE_HELD) && event->cause != ARL_CLOSED)
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %d in stage %d", process, task->index,
                   (int)event->cause, (int)task->stage);
-    if (reason != (event->reason != 0) || (event->reason == ARL_TTL_ELAPSED && task->want.renewed))
+    if (reason != (event->reason != 0))
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: cause %d with reason %d", process, task->index,
                   (int)event->cause, (int)event->reason);
     if (lost && sim->plan.safe && event->reason >= ARL_DELETED &&

@@ -90,7 +90,7 @@ arl_ns judge_owed_until(struct sim *sim, const struct task *task)
 {
     const struct server_key *key = &sim_primary(sim)->keys[task->key];
     if (task->want.renewed)
-        return ARL_NEVER;
+        return task->ends_at;
     /* The engine knows K's expiry only if its latest command was a check that changed nothing. */
     if (!sim->plan.healthy || task->extending || key->token != task->token ||
         ledger_token(&sim->ledger, task->token)->renewed_for != ARL_MS)

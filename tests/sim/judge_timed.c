@@ -42,7 +42,8 @@ void judge_checked(struct sim *sim, const struct process *process, const struct 
         return;
     arl_ns ttl = message->answer.value * ARL_MS, until = judge_belief_until(task);
     task->topped_up |= message->command.ttl == ARL_MS;
-    if (until > process_now(process) + ttl || until < message->local_at + ttl / 100 * 99 - 2 * ARL_MS)
+    if (until > process_now(process) + ttl ||
+        until < arl_ns_min(message->local_at + ttl / 100 * 99 - 2 * ARL_MS, task->ends_at))
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: its lease does not follow a TTL of %lld ms", process->index,
                   task->index, (long long)message->answer.value);
 }
@@ -88,7 +89,10 @@ static void judge_giving_up(struct sim *sim, const struct task *task)
 static void judge_addition(struct sim *sim, const struct task *task)
 {
     arl_ns tolerance = 20 * ARL_MS + (sim->now - task->asked_at) / 50; /* rounding, and the clock's drift */
-    if (sim->plan.safe && sim->server.keys[task->key].expires_at < task->added_until - tolerance)
+    arl_ns limit =
+        task->ends_at == ARL_NEVER ? ARL_NEVER : clock_reaches(&task->process->clock, task->ends_at);
+    if (sim->plan.safe &&
+        sim->server.keys[task->key].expires_at < arl_ns_min(task->added_until, limit) - tolerance)
         sim_blame(sim, JUDGE_BELIEF, "an addition to the TTL of token %u is missing", task->token);
 }
 

@@ -36,6 +36,7 @@ static void renew(struct sim *sim, struct process *process, const struct arl_com
     NOTE(sim, "p%d: its standby renews k%d token %u", process->index, message.command.key,
          message.command.token);
     judge_standby(sim, process, &message.command);
+    judge_limit_written(sim, &message.command, true);
     net_write(sim, process->standby.conn, &message);
     sim->kept++;
 }

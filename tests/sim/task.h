@@ -45,6 +45,9 @@ struct task {
     uint32_t kept;       /* likewise: the standby has to keep it through this stall (judge_kept) */
     arl_ns kept_until;   /* ns, local: .. but no longer than this */
     arl_ns granted_at;   /* ns, local: of its last grant */
+    arl_ns at_most;      /* ns: how long it may hold; ARL_NEVER: no limit */
+    arl_ns ends_at;      /* ns, local: its time limit; ARL_NEVER: none is running */
+    bool reaches_limit;  /* its lease lasts until ends_at */
     struct arl_acquire_options want;
     struct wait_record wait;
 };
