@@ -1,8 +1,9 @@
 """Import a package's public names on first use (PEP 562).
 
 Only applications and forks trigger these imports. The package's modules import each other at the top, so that no lock
-operation runs an import. A module that is loaded this way must not register fork or exit hooks, and must not bind
-anything that applications patch, such as `asyncio.sleep`: it may be loaded while the patch is active.
+operation runs an import; only `locked(limit=...)` imports the semaphore later, when it decorates a function. A module
+that is loaded this way must not register fork or exit hooks, and must not bind anything that applications patch, such
+as `asyncio.sleep`: it may be loaded while the patch is active.
 
 Bundlers cannot follow these imports, so each package repeats them in a function that is never called.
 """

@@ -133,6 +133,31 @@ def test_locked_keeps_the_types_of_a_function() -> None:
     assert callable(main)
 
 
+def test_locked_with_a_limit_is_typed() -> None:
+    async def fetch(number: int) -> str:
+        return ""
+
+    def get_client() -> redis.Redis:
+        return redis.Redis(port=1)
+
+    def on_lost(permit: Lock, error: LockLostError) -> None: ...
+
+    def on_lost_semaphore(semaphore: Semaphore, error: LockLostError) -> None: ...
+
+    async def main() -> None:
+        assert_type(await locked(CLIENT, "k", limit=5, on_lost=on_lost)(fetch)(1), str)
+        assert_type(await locked(CLIENT, "k", limit=None, skip=True)(fetch)(1), str | None)
+        assert_type(await locked(CLIENT, "k", limit=5, skip=True, default=0)(fetch)(1), str | int)
+        assert_type(sync.locked(get_client, "k", limit=5, skip=True)(len)(""), int | None)
+        locked(CLIENT, "k", limit=5, on_lost=lambda permit, error: permit.limit)  # type: ignore[attr-defined]
+        sync.locked(get_client, "k", limit=5, on_lost=lambda permit, error: permit.limit)  # type: ignore[attr-defined]
+        locked(CLIENT, "k", limit=5, on_lost=on_lost_semaphore)  # type: ignore[arg-type]
+        locked(CLIENT, "k", limit=2.5)  # type: ignore[call-overload]
+        sync.locked(get_client, "k", limit="5")  # type: ignore[call-overload]
+
+    assert callable(main)
+
+
 def test_statistics_and_events_are_typed() -> None:
     counts = sync.stats(CLIENT)
     assert_type(counts["lost"], int)
