@@ -52,13 +52,17 @@ async def contend(port, locks):
     await report_and_wait(await asyncio.gather(*(compete(*lock) for lock in locks)))
 
 
-async def hold(port, locks, lease):
+async def hold(port, locks, lease, at_most=None):
     """Hold every lock. After a line of input, report what each holder knows."""
 
     async def enter(subject, name):
         reasons = []
         lock = subject.create(
-            connect(subject, port), name, lease, on_lost=lambda _, e: reasons.append(e.reason)
+            connect(subject, port),
+            name,
+            lease,
+            at_most=at_most,
+            on_lost=lambda _, e: reasons.append(e.reason),
         )
         return await Holder(subject, lock).entered(), reasons
 
