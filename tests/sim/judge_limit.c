@@ -24,8 +24,12 @@ void judge_limit_written(struct sim *sim, const struct server_command *command, 
 
 void judge_limit_grant(struct sim *sim, const struct task *task)
 {
-    sim->seen[SEEN_HAND_OFF_WITH_LIMIT] |=
-        task->at_most != ARL_NEVER && ledger_token(&sim->ledger, task->token)->granted;
+    if (!ledger_token(&sim->ledger, task->token)->granted)
+        return;
+    sim->seen[SEEN_HAND_OFF_WITH_LIMIT] |= task->at_most != ARL_NEVER;
+    /* The shortest TTL is a third of the usual one, and the queue may grant a lease with a fifth left. */
+    if (sim->plan.calm && judge_belief_until(task) - process_now(task->process) < sim->plan.ttl / 20)
+        sim_blame(sim, JUDGE_LIVENESS, "token %u is handed off at the end of its lease", task->token);
 }
 
 void judge_limit_holder(struct sim *sim, struct task *task)
