@@ -1,1 +1,1 @@
-"""The command line: `python -m aioredlock_c`."""
+"""The command line: `aioredlock-c`, or `python -m aioredlock_c`."""

@@ -31,6 +31,7 @@ from support.waiting import aeventually, eventually
 from aioredlock_c import Lock, __version__, holders, stats, sync
 from aioredlock_c.__main__ import main
 from aioredlock_c._cli.output import lease_summary
+from aioredlock_c._cli.parser import parse
 
 TTL = 600
 
@@ -534,6 +535,34 @@ def test_valid_urls(cli: Cli, private: Server) -> None:
         f"unix://operator:p@ss@{private.unix_path}?db=1",
     ):
         assert cli("who", "job", url=url) == (1, "nobody\n", "")
+
+
+@pytest.mark.parametrize("command", [("who", "job"), ("release", "job", "--force"), ("check",)])
+def test_the_url_from_the_environment(
+    invoke: Cli, private: Server, db: Any, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
+) -> None:
+    db.set("job", token(), ex=TTL)
+    monkeypatch.setenv("AIOREDLOCK_URL", user_url(private, "~* &* +@all"))
+    result = invoke(*command)
+    assert result.status == 0 and "sesame" not in result.out + result.err
+
+
+def test_a_bad_url_in_the_environment(
+    invoke: Cli, private: Server, db: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AIOREDLOCK_URL", f"redis://u:Zq1#Zq2@{HOST}:{private.port}")
+    result = invoke("who", "job")
+    assert result.status == 2 and result.err.startswith("AIOREDLOCK_URL: ") and "Zq" not in result.err
+    assert invoke("who", "job", "--url", private.url) == (1, "nobody\n", "")
+
+
+def test_the_demo_and_an_empty_variable_use_no_url_from_the_environment(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("AIOREDLOCK_URL", "redis://production")
+    assert parse(["demo"]).url is None
+    monkeypatch.setenv("AIOREDLOCK_URL", "")
+    assert parse(["who"]).url == "redis://localhost"
 
 
 def test_version(capsys):
