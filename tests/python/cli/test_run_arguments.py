@@ -1,0 +1,105 @@
+"""The usage errors of `run` name the argument and never show a password."""
+
+import sys
+
+import pytest
+
+from aioredlock_c.__main__ import main
+from aioredlock_c._cli.parser import parse
+
+SECRET_URL = "redis://:Zq1@127.0.0.1:1"
+
+
+@pytest.fixture(autouse=True)
+def _no_process_is_started(monkeypatch):
+    monkeypatch.setenv("AIOREDLOCK_URL", SECRET_URL)
+    monkeypatch.setattr("aioredlock_c._cli.run.wrapper.run", lambda *_: pytest.fail("accepted"))
+
+
+@pytest.fixture
+def refusal(capsys):
+    def refuse(*arguments):
+        with pytest.raises(SystemExit, match="^2$"):
+            main(["run", *arguments])
+        out, err = capsys.readouterr()
+        assert out == "" and "Zq" not in err
+        return err.splitlines()[-1]
+
+    return refuse
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("job", "COMMAND is missing"),
+        ("job --", "COMMAND is missing"),
+        ("job mysql -pZq1", "put it after --"),
+        ("-- true", "required: NAME"),
+        ("job Zq1 -- true", "unrecognized arguments: ***"),
+        ("job --password=Zq1 -- true", "unrecognized arguments: --password"),
+        ("job --at=Zq1 -- true", "ambiguous option"),
+        (f"{SECRET_URL} -- true", "pass the server with --url"),
+        (f"{SECRET_URL} --url {SECRET_URL} -- true", "pass the server with --url"),
+        ("job --url redis://:Zq1#Zq2@127.0.0.1:1 -- true", "--url: expected redis://"),
+        ("job --wait -1 -- true", "--wait: expected a number of seconds, without a unit, from 0 to"),
+        ("job --wait nan -- true", "--wait: expected"),
+        ("job --at-most 5m -- true", "--at-most: expected a number of seconds, without a unit"),
+        ("job --at-most 0 -- true", "from 0.05 to 1,000,000,000"),
+        ("job --at-least inf -- true", "--at-least: expected"),
+        ("job --lease 0.9 -- true", "--lease: expected a number of seconds, without a unit, from 1 to"),
+        (f"job --lease {SECRET_URL} -- true", "--lease: expected"),
+        ("job --replicas 1 --grace 0.5 -- true", "--grace: expected"),
+        ("job --replicas 1.5 -- true", "--replicas: expected an integer from 0 to 1,000"),
+        ("job --limit 0 -- true", "--limit: expected an integer from 1"),
+        ("job --busy-status 256 -- true", "--busy-status: expected an integer from 0 to 255"),
+        ("job --limit 2 --at-least 5 -- true", "--limit and --at-least cannot be combined"),
+        ("job --grace 5 -- true", "add --replicas"),
+    ],
+)
+def test_usage_errors(refusal, line, message):
+    assert message in refusal(*line.split())
+
+
+@pytest.mark.parametrize("name", ["", "\udcff", "x" * 70_000], ids=["empty", "not UTF-8", "long"])
+def test_a_bad_name(refusal, name):
+    assert "error: NAME " in refusal(name, "--", "true")
+
+
+def test_an_empty_command(refusal):
+    assert "COMMAND is missing or empty" in refusal("job", "--", "")
+
+
+def test_there_is_no_default_server(refusal, monkeypatch):
+    monkeypatch.setenv("AIOREDLOCK_URL", "")
+    assert "pass --url or set AIOREDLOCK_URL" in refusal("job", "--", "true")
+    monkeypatch.delenv("AIOREDLOCK_URL")
+    assert "pass --url or set AIOREDLOCK_URL" in refusal("job", "--", "true")
+
+
+def test_a_bad_url_in_the_environment(refusal, monkeypatch):
+    monkeypatch.setenv("AIOREDLOCK_URL", "redis://:Zq1/Zq2@127.0.0.1:1")
+    assert refusal("job", "--", "true").startswith("AIOREDLOCK_URL: ")
+
+
+def test_windows_is_refused(refusal, monkeypatch):
+    monkeypatch.setenv("NO_COLOR", "1")  # argparse would ask the console of Windows about colours
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "platform", "win32")
+        message = refusal("job", "--", "true")
+    assert "not available on Windows" in message
+
+
+@pytest.mark.parametrize(
+    ("line", "wait"), [("", None), ("--wait 0", 0), ("--at-least 5", 0), ("--at-least 5 --wait 3", 3)]
+)
+def test_the_wait(line, wait):
+    assert parse(["run", "job", *line.split(), "--", "true"]).run.wait == wait
+
+
+@pytest.mark.parametrize(
+    ("line", "lease"),
+    [("", 10), ("--lease 60", 60), ("--lease 60 --replicas 0", 10), ("--lease 4 --replicas 1 --grace 8", 4)],
+)
+def test_the_signals_follow_the_shorter_of_lease_and_grace(line, lease):
+    options = parse(["run", "job", *line.split(), "--", "true"]).run
+    assert (options.reserve, options.kill_delay) == pytest.approx((lease / 4, lease / 5))

@@ -1,0 +1,229 @@
+"""`run` passes signals on, ends as its command has ended, and shares the terminal."""
+
+import os
+import pty
+import select
+import shlex
+import signal
+import sys
+
+import psutil
+import pytest
+import running
+from running import RUN, TIMEOUT, WAITS, suspend, wait_until
+
+from aioredlock_c import sync
+
+runs = running.runs
+slow = pytest.mark.slow
+
+# A parent and a child that print each signal. On SIGURG, the parent passes it on and both exit.
+FAMILY = """
+import os, signal
+numbers = {signal.Signals["SIG" + name] for name in "INT QUIT WINCH TERM HUP USR1 USR2 URG".split()}
+signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+child = os.fork()
+if not child:
+    os.write(1, b"ready\\n")
+while (number := signal.sigwait(numbers)) != signal.SIGURG:
+    os.write(1, f"{'parent' if child else 'child'} {signal.Signals(number).name}\\n".encode())
+if child:
+    os.kill(child, signal.SIGURG)
+    os.wait()
+"""
+
+
+def test_each_signal_reaches_the_first_process_or_the_group_once(runs):
+    run = runs.command([sys.executable, "-S", "-c", FAMILY]).ready()
+    for name in "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2":
+        run.send_signal(signal.Signals[name])
+        assert run.line() == f"parent {name}"
+    for name in "SIGINT", "SIGQUIT", "SIGWINCH":
+        run.send_signal(signal.Signals[name])
+        assert {run.line(), run.line()} == {f"parent {name}", f"child {name}"}
+    assert runs.is_held()
+    os.kill(run.children()[1], signal.SIGURG)
+    assert run.result() == (0, "", "")
+
+
+@pytest.mark.parametrize(
+    ("name", "status"),
+    [
+        ("TERM", -15),
+        ("KILL", 137),
+        *(
+            pytest.param(*case, marks=slow)
+            for case in [("INT", -2), ("HUP", -1), ("PIPE", -13), ("QUIT", 131)]
+        ),
+    ],
+)
+def test_a_command_that_a_signal_ends(runs, name, status):
+    """Its child would keep the lock for ten minutes unless it got SIGTERM."""
+    assert runs.script(f"ulimit -c 0; sleep 600 & kill -{name} $$").result() == (status, "", "")
+    assert not runs.is_held()
+
+
+def test_after_a_request_to_stop_the_remaining_processes_get_sigterm(runs):
+    run = runs.script("trap 'exit 7' TERM; (echo ready; exec sleep 600) & wait").ready()
+    run.terminate()
+    assert run.result() == (7, "", "")
+
+
+@slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_also_ends_the_groups_that_a_script_has_started(runs, number):
+    run = runs.script("timeout 600 sh -c 'echo ready; exec sleep 600'; echo not reached").ready()
+    run.send_signal(number)
+    assert run.result() == (-number, "", "")
+
+
+@slow
+def test_a_signal_reaches_background_children_when_the_first_process_has_ended(runs):
+    run = runs.script("sleep 600 & echo $$")
+    first = int(run.line())
+    wait_until(lambda: not psutil.pid_exists(first))
+    run.terminate()
+    assert run.result() == (0, "", "")
+
+
+@slow
+def test_sigterm_ends_a_suspended_command(runs):
+    run = runs.script(WAITS).ready()
+    suspend(run.children()[1])
+    run.terminate()
+    assert run.result() == (-15, "", "")
+
+
+@slow
+def test_a_service_manager_signals_every_process(runs):
+    run = runs.script(f"trap '' TERM; {WAITS}; exit 7").ready()
+    for pid in run.members():
+        os.kill(pid, signal.SIGTERM)
+    run.proceed()
+    assert run.result() == (7, "", "")
+
+
+@pytest.mark.parametrize(
+    ("number", "status"),
+    [
+        (signal.SIGINT, -2),
+        pytest.param(signal.SIGQUIT, 131, marks=slow),
+    ],
+)
+def test_a_signal_ends_the_wait(runs, number, status):
+    with sync.Lock(runs.admin, runs.key):
+        run = runs.script("echo ran")
+        runs.wait_for_waiters(1)
+        run.send_signal(number)
+        assert run.result() == (status, "", "")
+
+
+@slow
+def test_ignored_signals_do_not_end_the_wait(runs):
+    with sync.Lock(runs.admin, runs.key):
+        run = runs.shell("trap '' HUP; exec RUN -- echo ran")  # as nohup does
+        runs.wait_for_waiters(1)
+        run.send_signal(signal.SIGHUP)
+        run.send_signal(signal.SIGWINCH)
+    assert run.result() == (0, "ran\n", "")
+
+
+# ---- the terminal ----
+
+
+class Terminal:
+    """A shell script whose controlling terminal is a pseudo-terminal. RUN stands for `run NAME`."""
+
+    ATTACH = "import fcntl, os, sys, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0); os.execvp('bash', sys.argv[1:])"
+
+    def __init__(self, runs, ends, script):
+        self._master, slave = ends
+        self._output = ""
+        script = script.replace("RUN", shlex.join([*RUN, runs.key]))
+        command = [sys.executable, "-S", "-c", self.ATTACH, "bash", "-c", script]
+        self.shell = runs.spawn(command, stdin=slave, stdout=slave, stderr=slave)
+
+    def type(self, text):
+        os.write(self._master, text.encode())
+
+    def expect(self, text):
+        """Wait for some output, and return what has preceded it."""
+        while text not in self._output:
+            assert select.select([self._master], [], [], TIMEOUT)[0], self._output
+            self._output += os.read(self._master, 4096).decode()
+        before, _, self._output = self._output.partition(text)
+        return before
+
+    def is_with_the_shell(self):
+        return os.tcgetpgrp(self._master) == self.shell.pid
+
+
+@pytest.fixture
+def terminal(runs):
+    ends = pty.openpty()
+    yield lambda script: Terminal(runs, ends, script)
+    for end in ends:
+        os.close(end)
+
+
+def test_ctrl_c_ends_the_command_and_the_calling_script(runs, terminal):
+    # A shell as the command could lose a SIGINT that arrives between its `echo` and its next step.
+    source = "import signal; signal.signal(2, signal.SIG_DFL); print('ready'); signal.pause()"
+    tty = terminal(f'RUN -- {sys.executable} -S -c "{source}"; echo not reached')
+    tty.expect("ready")
+    assert tty.is_with_the_shell()
+    tty.type("\x03")
+    assert tty.shell.wait(TIMEOUT) == -signal.SIGINT and not runs.is_held()
+
+
+@slow
+def test_ctrl_c_arrives_once(runs, terminal):
+    tty = terminal(f"exec RUN -- {sys.executable} -S -c {shlex.quote(FAMILY)}")
+    tty.expect("ready")
+    tty.type("\x03")
+    tty.expect("SIGINT")
+    tty.expect("SIGINT")
+    tty.shell.send_signal(signal.SIGUSR1)
+    assert "SIGINT" not in tty.expect("parent SIGUSR1")
+    os.kill(tty.shell.children()[1], signal.SIGURG)
+    assert tty.shell.wait(TIMEOUT) == 0
+
+
+@slow
+def test_the_terminal_is_lent_to_a_command_that_reads_and_ctrl_z_is_ignored(terminal):
+    reads = "read a; echo got $a; read a; echo got $a; read a"
+    tty = terminal(f"RUN -- sh -c '{reads}'; echo status $?; read b; echo back $b")
+    tty.type("one\n")
+    tty.expect("got one")
+    assert not tty.is_with_the_shell()
+    tty.type("\x1a")
+    tty.expect("^Z")
+    tty.type("two\n")
+    tty.expect("got two")
+    tty.type("\x03")
+    tty.expect("status 130")
+    tty.type("three\n")
+    tty.expect("back three")
+    assert tty.shell.wait(TIMEOUT) == 0
+
+
+@slow
+def test_ctrl_z_does_not_suspend_the_wrapper(terminal):
+    tty = terminal("set -m; RUN -- sh -c 'echo ready; exec sleep 600'; echo status $?")
+    tty.expect("ready")
+    tty.type("\x1a")
+    tty.expect("^Z")
+    psutil.Process(tty.shell.pid).children()[0].send_signal(signal.SIGUSR1)
+    tty.expect(f"status {128 + signal.SIGUSR1}")
+
+
+@slow
+def test_a_background_job_gets_the_terminal_only_after_fg(terminal):
+    tty = terminal("set -m; RUN -- sh -c 'echo ready; read a; echo got $a' & read b; echo shell $b; fg")
+    tty.expect("ready")
+    tty.type("one\n")
+    tty.expect("shell one")
+    tty.type("two\n")
+    tty.expect("got two")
+    assert tty.shell.wait(TIMEOUT) == 0
