@@ -93,8 +93,12 @@ static void a_successor_does_not_inherit_the_limit(void **state)
 static void the_end_of_a_lease_is_not_handed_off(void **state)
 {
     (void)state;
-    struct arl_handle *a = hold(10000);
-    serve(9990);
+    want = world_want();
+    want.ttl = 50 * ARL_MS; /* so that the process's time slice is not over before the limit */
+    world_open(&world, LISTENER);
+    struct arl_handle *a = world_hold(&world, &want, "A");
+    arl_end_at(a, world.now + want.ttl);
+    serve(45);
     struct arl_handle *b = world_acquire(&world, &want, "B");
     arl_release(world.engine, a, world.now);
     assert_int_equal(arl_state(b), ARL_WAITING);

@@ -24,18 +24,20 @@ void judge_limit_written(struct sim *sim, const struct server_command *command, 
 
 void judge_limit_grant(struct sim *sim, const struct task *task)
 {
-    if (!ledger_token(&sim->ledger, task->token)->granted)
+    struct token *token = ledger_token(&sim->ledger, task->token);
+    if (!token->granted)
         return;
     sim->seen[SEEN_HAND_OFF_WITH_LIMIT] |= task->at_most != ARL_NEVER;
-    /* The shortest TTL is a third of the usual one, and the queue may grant a lease with a fifth left. */
-    if (sim->plan.calm && judge_belief_until(task) - process_now(task->process) < sim->plan.ttl / 20)
-        sim_blame(sim, JUDGE_LIVENESS, "token %u is handed off at the end of its lease", task->token);
+    if (token->ending_from != 0 && process_now(task->process) > token->ending_from)
+        sim_blame(sim, JUDGE_LIVENESS, "token %u is handed off just before its time limit", task->token);
+    token->ending_from = 0;
 }
 
 void judge_limit_holder(struct sim *sim, struct task *task)
 {
     if (task->ends_at == ARL_NEVER)
         return;
+    ledger_token(&sim->ledger, task->token)->ending_from = task->ends_at - task->want.ttl / 2;
     arl_ns until = judge_belief_until(task);
     if (until > task->ends_at)
         sim_blame(sim, JUDGE_BELIEF, "the lease of token %u outlasts its time limit", task->token);
