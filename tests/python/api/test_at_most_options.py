@@ -64,6 +64,18 @@ def test_extensions_do_not_move_the_limit(server, key):
             lock.ensure_held(101)
 
 
+def test_scripts_that_would_move_the_limit_are_refused(server, key):
+    class Custom(sync.Lock):
+        def do_extend(self, additional_time, replace_ttl):
+            return super().do_extend(additional_time, replace_ttl)
+
+    with redis.Redis(port=server.port) as client, Custom(client, key, lease=1000, at_most=100) as lock:
+        for call in (lambda: lock.extend(1000), lock.do_reacquire):
+            with pytest.raises(TypeError, match="at_most"):
+                call()
+        assert lock.is_locked() and client.pttl(key) <= 102_005
+
+
 def test_the_wait_for_at_least_does_not_count():
     async def main():
         @locked(redis.asyncio.Redis(), "job", at_least=60, at_most=30, raise_on_release_error=False)
