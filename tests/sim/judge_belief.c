@@ -91,6 +91,8 @@ static void judge_task(struct sim *sim, const struct process *process, struct ta
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: is in stage %d, but its handle in state %d", process->index,
                   task->index, (int)task->stage,
                   task->handle != NULL ? (int)task->process->core->state(task->handle) : -1);
+    if (until != 0)
+        judge_limit_holder(sim, task);
     if (until <= now)
         return;
     uint32_t token = ledger_find(sim, task->process->core->token(task->handle));
@@ -101,7 +103,6 @@ static void judge_task(struct sim *sim, const struct process *process, struct ta
     if (sim->plan.failover)
         judge_exclusion(sim, task, token);
     judge_timed_holder(sim, task);
-    judge_limit_holder(sim, task);
     if (ledger_token(&sim->ledger, token)->lost)
         sim_blame(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, which was reported lost", process->index,
                   task->index, token);

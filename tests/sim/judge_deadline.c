@@ -70,7 +70,8 @@ void judge_wait_replied(struct sim *sim, struct process *process, const struct m
             continue;
         task->wait.maybe_taken |= outcome == ARL_EXECUTED;
         task->wait.maybe_failed |= outcome != ARL_EXECUTED;
-        if (message->sent_at > task->asked_at) /* an earlier command may be that of a waiter that has left */
+        /* An earlier command may be that of a waiter that has left. A redirect hides when it was first written. */
+        if (message->sent_at > task->asked_at && !message->redirected)
             task->wait.applies |= taken || outcome == ARL_TRANSIENT_ERROR;
     }
 }
@@ -112,6 +113,9 @@ static arl_ns last_attempt(const struct task *task)
 static void judge_silent_server(struct sim *sim, const struct task *task)
 {
     arl_ns margin = last_attempt(task) + 2 * ARL_TIMER_SLACK;
+    /* After an error reply about K, the engine may pause for up to one more attempt before it writes. */
+    if (task->process->had_error)
+        margin += sim->plan.reply_timeout * 11 / 10;
     if (process_now(task->process) > task->wait.deadline + margin && judge_exceeds_attempt(sim, task, margin))
         sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: waits for more than one attempt, past its deadline",
                   task->process->index, task->index);

@@ -128,7 +128,7 @@ void judge_release_called(struct sim *sim, const struct task *task, arl_ns valid
 
 static void judge_released(struct sim *sim, const struct task *task)
 {
-    const struct cleanup *cleanup = cleanup_of(sim, task->token);
+    struct cleanup *cleanup = cleanup_of(sim, task->token);
     arl_ns now = process_now(task->process);
     bool confirmed = cleanup->confirmed_at != 0;
     if (!is_healthy(task->process, cleanup))
@@ -139,6 +139,7 @@ static void judge_released(struct sim *sim, const struct task *task)
     if (!cleanup->complete && !slow_leave && !expired && !forgotten)
         sim_blame(sim, JUDGE_WIRE, "p%d.%d: its release has returned, but token %u still owes a command",
                   task->process->index, task->index, task->token);
+    cleanup->complete |= expired;
     sim->seen[SEEN_GAP] |= confirmed && cleanup->gap_until != 0;
     sim->seen[SEEN_SLOW_LEAVE] |= slow_leave;
 }
