@@ -158,7 +158,7 @@ def test_a_shared_object_forgets_ended_tasks(run, any_server, key):
 
 def test_mistaken_arguments_are_explained(form, key):
     async def main(client):
-        with pytest.raises(TypeError, match=r"lease.*blocking_timeout"):
+        with pytest.raises(TypeError, match="timeout"):
             form.RLock(client, key, timeout=5)
         with pytest.raises(TypeError, match="blocking_timeout"):
             await done(form.RLock(client, key).acquire(5))

@@ -34,6 +34,7 @@ from support.waiting import eventually
 
 from aioredlock_c import LockLostError
 from aioredlock_c._core import _on_wakeup, _skip
+from aioredlock_c._holds.attempt import KeyAttempt
 from aioredlock_c._portal.call import Call
 from aioredlock_c._portal.thread import IOThread, submit
 from aioredlock_c._session.session import Session
@@ -728,7 +729,10 @@ def test_an_acquire_does_not_overtake_the_rollback_of_the_previous_one(peer, lin
         observe = sys.getprofile()
 
         def interrupt(frame, event, argument):
-            if (event, frame.f_code) in [("return", Call.run_here.__code__), ("call", Call.run.__code__)]:
+            if (event, frame.f_code) in [
+                ("return", KeyAttempt.try_here.__code__),
+                ("call", Call.run.__code__),
+            ]:
                 raise TimeLimitError
 
         sys.setprofile(interrupt)
