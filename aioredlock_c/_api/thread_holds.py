@@ -1,4 +1,8 @@
-"""The holds of a synchronous Lock, and which of them the calling thread sees."""
+"""The holds of a synchronous Lock, and which of them the calling thread sees.
+
+As in redis-py, `lock.local` has the token of the latest acquisition. That is not enough for a `with` block that ends on
+another thread, or whose object was acquired again after a loss, so the holds of open blocks are kept here too.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ class ThreadHolds:
         return holds if latest is None or latest in holds else [*holds, latest]
 
     def add(self, local: ThreadLocal, new: KeyHold) -> None:
-        """Record what the calling thread has acquired."""
+        """Record a hold that the calling thread has acquired, and forget earlier ones that no exit will need."""
         needless = ownership.supersede(list(self._blocks), new) if self._blocks else []
         if new.in_block:
             self._blocks[new] = _attributes(local)
@@ -51,16 +55,24 @@ class ThreadHolds:
     def displaced(self, local: ThreadLocal) -> KeyHold | None:
         """Return the caller's own hold if `local` does not show it: it has a successor, or began on another thread."""
         latest = latest_hold(local)
-        if len(self._blocks) == (latest in self._blocks):  # there is no other
+        other_blocks = len(self._blocks) - (latest in self._blocks)
+        if other_blocks == 0:
             return None
         own = ownership.own_hold(self._all(local), (calling_thread().ref,))
         if own is None or own is latest:
             return None
-        # After a release the thread may use a user token, or act for another thread, as in redis-py.
-        return own if own.open or (latest is not None and (own.exiting or own.reason)) else None
+        if own.open:
+            return own
+        # After its own release, a thread may use a user token or act for another thread, as in redis-py. But if its
+        # hold was lost or its block is ending, it must not be given the hold of its successor.
+        must_not_see_successor = latest is not None and (own.exiting or own.reason is not None)
+        return own if must_not_see_successor else None
 
     def hide(self, local: ThreadLocal, hold: KeyHold, *, keep_token: bool = False) -> None:
-        """Undo `show` before the release: with thread_local=False, the next holder writes to the same `local`."""
+        """Undo `show`, even if the block began on another thread.
+
+        Call this before the release. With thread_local=False, the next holder writes to the same `local` after it.
+        """
         if latest_hold(local) is hold:
             if not keep_token:
                 local.token = None
@@ -76,7 +88,10 @@ class ThreadHolds:
         return ownership.ended_by_exit([hold for hold in holds if not hold.exiting], scope, (caller,))
 
     def begin_exit(self, local: ThreadLocal, hold: KeyHold, caller: CallerRef) -> None:
-        """Make the result of `ended_by_exit` the calling thread's. An overridden `release()` may read its token."""
+        """Make the calling thread the owner of a hold whose block it is ending.
+
+        If the block began on another thread, its token moves too, because an overridden `release()` may read it.
+        """
         hold.exiting, hold.caller = True, caller
         has_moved = hold.in_block and self._blocks.get(hold) is not _attributes(local)
         if has_moved and hold.open and getattr(local, "token", None) is None:
