@@ -35,11 +35,9 @@ class Permits:
     def count_to_search(self) -> int:
         """Return how many permits must be found in use to conclude that all are."""
         client = effective_client(self.client)
-        return (
-            1
-            if isinstance(client, Relay) and client._route.is_taken_by_test(self.server_name)
-            else self.limit
-        )
+        if isinstance(client, Relay) and client._route.is_taken_by_test(self.server_name):
+            return 1  # `testing.Server.take()` has taken all permits
+        return self.limit
 
     def random_step(self) -> int:
         """Return a step that visits every index. It is random, so that callers that collide do not stay together."""
