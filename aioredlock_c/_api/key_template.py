@@ -31,8 +31,8 @@ class KeyTemplate:
     ) -> None:
         self._template = template = _arguments.key_text("key", str.__str__(template))  # a str Enum's value
         self._signature, self._function_name, self._is_wrapper = signature, function_name, is_wrapper
-        self._used: set[str] = set()  # parameters
-        self._warned: set[str] = set()  # fields
+        self._used: set[str] = set()  # the parameters that the template refers to
+        self._warned_fields: set[str] = set()
         self._warned_of_positions = False
         try:
             for field in _fields(template):
@@ -47,7 +47,7 @@ class KeyTemplate:
         self._parts = list(_FORMATTER.parse(template))
 
     def __call__(self, /, *args: object, **kwargs: object) -> str:
-        """Raises TypeError if the arguments do not fit, or if a field's text differs between processes."""
+        """Return the lock's name. Raises TypeError if the arguments do not fit, or its text differs by process."""
         try:
             bound = self._signature.bind(*args, **kwargs)
         except TypeError as error:
@@ -67,7 +67,7 @@ class KeyTemplate:
         return name
 
     def _bind_fields(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> inspect.BoundArguments:
-        """Bind only what the key needs, of a call whose other arguments the wrapper adds or consumes."""
+        """Bind a call that does not fit the signature, because a wrapper adds or consumes some of its arguments."""
         parameters = self._signature.parameters
         kinds = [each.kind for each in parameters.values()]
         positional = [each for each in parameters.values() if each.kind <= Parameter.POSITIONAL_OR_KEYWORD]
@@ -89,25 +89,24 @@ class KeyTemplate:
                 "decorator adds or moves arguments, use a function as key"
             )
         given = [each.name for each in positional[: len(args)] if each.name not in ("self", "cls")]
-        # A key cannot use what the wrapper adds. So if it uses the first argument, nothing is inserted before that.
-        if added and not self._used.isdisjoint(given) and given[0] not in self._used:
-            self._warn_of_positions(added[0].name)
-        return bound
-
-    def _warn_of_positions(self, added: str) -> None:
-        if not self._warned_of_positions:
+        # The wrapper may insert its argument first instead of last, and the key would then read the wrong ones. That
+        # cannot be so if the key uses the first parameter, because a key never uses an argument that the wrapper adds.
+        may_be_shifted = added and not self._used.isdisjoint(given) and given[0] not in self._used
+        if may_be_shifted and not self._warned_of_positions:
             self._warned_of_positions = True
             log.warning(
                 "key %r assumes that another decorator adds the argument %r of %s(). If so, make that parameter "
                 "keyword-only. If it inserts an earlier one, the lock has the wrong name: use a function as key",
                 self._template,
-                added,
+                added[0].name,
                 self._function_name,
             )
+        return bound
 
     def _check_stable(self, field: str, value: object, text: str) -> None:
-        if _arguments.is_ambiguous_member(value) and field not in self._warned:
-            self._warned.add(field)
+        """Raise TypeError if a field's text differs between processes. Warn if it differs between Python versions."""
+        if _arguments.is_ambiguous_member(value) and field not in self._warned_fields:
+            self._warned_fields.add(field)
             _arguments.log_ambiguous_member(value, f"key {self._template!r}", f"{{{field}.value}}")
         if isinstance(value, (str, bytes, int)):
             return

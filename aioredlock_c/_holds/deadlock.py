@@ -40,18 +40,19 @@ def check_self_wait(
     Raises:
         RuntimeError: The deadlock is certain without asking the server.
     """
-    if waiting.thread is not None and has_ended(held.caller):
-        return  # this thread has only got the ID of the one that entered the block
-    if suspended and (waiting.thread is None or held.in_block):
+    is_thread = waiting.thread is not None
+    if is_thread and has_ended(held.caller):
+        return  # the holder's thread has ended, and this thread has been given the same ID
+    if suspended and (held.in_block or not is_thread):
         return _Confirmation(waiting, held, _log_wait_for_generator).schedule(GENERATOR_DELAY)
-    if waiting.thread is None:
-        # Any task can release what acquire() took through another object, and a timeout ends the hold.
-        fatal = unlimited and (held.in_block or (same_lock and held.options.renewed))
-    elif unlimited and (held.in_block or held.options.renewed):
-        fatal = True
-    else:
+    # Outside of a block, a hold can end without its owner: by its timeout, or in asyncio because another task releases
+    # it through the other lock object.
+    needs_owner = held.in_block or (held.options.renewed and (is_thread or same_lock))
+    fatal = unlimited and needs_owner
+    if is_thread and not fatal:
         return  # threads commonly wait for the expiry of a lock that they never release
     if held.session is not waiting.session or not held.options.renewed:
+        # A second client may use another server, and a key that is not renewed may have been deleted unnoticed.
         _Confirmation(waiting, held, _fail if fatal else _log_futile_wait).schedule(CONFIRM_DELAY)
     elif fatal:
         raise _deadlock_error(waiting)
@@ -60,7 +61,7 @@ def check_self_wait(
 
 
 class _Confirmation:
-    """Asks the server first: a second client may use another one, and a key with a timeout may have been deleted."""
+    """Calls `react` if, after a delay, `waiting` still waits and its key on the server has the token of `held`."""
 
     def __init__(self, waiting: _Hold, held: _Hold, react: Callable[[_Hold], None]) -> None:
         self._waiting, self._held, self._react = weakref.ref(waiting), weakref.ref(held), react
@@ -71,7 +72,7 @@ class _Confirmation:
     def _send(self) -> None:
         waiting = self._waiting()
         if waiting is not None and waiting.waiting and waiting.session is not None:
-            # In the acquiring context, on which the client's key prefix may depend.
+            # The timer has kept the context of the acquire, on which the client's key prefix may depend.
             task = asyncio.ensure_future(send(waiting.redis, key_value(waiting.name)))
             task.add_done_callback(self._on_reply)
             waiting.session.adopt(task)
