@@ -6,7 +6,8 @@ import functools
 import selectors
 from collections.abc import Callable
 
-from .._compat.threads import ThreadLoop
+from .._compat import threads
+from .._compat.thread_loop import ThreadLoop
 from .callbacks import run_later
 
 
@@ -23,3 +24,10 @@ class BackgroundLoop(ThreadLoop):
 
     def call_exception_handler(self, context: dict[str, object]) -> None:
         self.offload(functools.partial(super().call_exception_handler, context))
+
+    async def getaddrinfo(
+        self, host: bytes | str | None, port: bytes | str | int | None, **hints: int
+    ) -> list[threads.AddressInfo]:
+        if self.is_native:  # under gevent, the default executor's threads are greenlets, which never run here
+            return await threads.getaddrinfo(host, port, **hints)
+        return await super().getaddrinfo(host, port, **hints)
