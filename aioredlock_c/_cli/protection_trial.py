@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from dataclasses import replace
 
 from redis.exceptions import NoPermissionError, RedisError
@@ -19,7 +18,7 @@ from .._keys import (
     tagged_term_key,
 )
 from .._session import shards
-from .._session.term_key import CANDIDATE_BATCHES
+from .._session.term_key import first_served_key, standalone_term_key
 from .findings import Finding, Status
 from .node import Reply, expect, is_not_served
 from .scratch import Scratch
@@ -95,27 +94,26 @@ async def _legacy_limitation(scratch: Scratch, key: bytes, replicas: int) -> Fin
 
 async def _term_keys(scratch: Scratch) -> tuple[bytes, bytes]:
     """Return the key that `find_term_key` would choose on this primary, and that of version 0.3."""
+
+    async def errors_of(keys: list[bytes]) -> list[str]:
+        return list(map(_error_code, await scratch.node.attempt_all([("PTTL", key) for key in keys])))
+
     if not scratch.database.is_cluster:
-        current, legacy = await scratch.node.attempt_all([("PTTL", TERM_KEY), ("PTTL", LEGACY_TERM_KEY)])
-        only_legacy = isinstance(current, NoPermissionError) and not isinstance(legacy, RedisError)
-        return LEGACY_TERM_KEY if only_legacy else TERM_KEY, LEGACY_TERM_KEY
+        return await standalone_term_key(errors_of), LEGACY_TERM_KEY
     # On a node with very few slots, the key depends on the name of a connection's first lock.
     tagged = tagged_term_key(scratch.sample_name if scratch.serves(scratch.sample_name) else scratch.name)
-    return (
-        await _first_served(scratch, cluster_term_key) or tagged,
-        await _first_served(scratch, legacy_cluster_term_key) or tagged.replace(TERM_KEY, LEGACY_TERM_KEY, 1),
-    )
+    key = await first_served_key(errors_of, cluster_term_key)
+    legacy_key = await first_served_key(errors_of, legacy_cluster_term_key)
+    return key or tagged, legacy_key or tagged.replace(TERM_KEY, LEGACY_TERM_KEY, 1)
 
 
-async def _first_served(scratch: Scratch, key_of: Callable[[int], bytes]) -> bytes | None:
-    for numbers in CANDIDATE_BATCHES:
-        keys = [key_of(number) for number in numbers]
-        for key, reply in zip(
-            keys, await scratch.node.attempt_all([("PTTL", key) for key in keys]), strict=True
-        ):
-            if not is_not_served(reply):
-                return key
-    return None
+def _error_code(reply: Reply) -> str:
+    """Return the code by which the handshake would classify a reply. redis-py removes it from its exceptions."""
+    if isinstance(reply, NoPermissionError):
+        return "NOPERM"
+    if is_not_served(reply):
+        return "MOVED"
+    return "ERR" if isinstance(reply, RedisError) else ""
 
 
 async def _read_term(scratch: Scratch, script: str, key: bytes, replicas: int) -> Reply:
@@ -134,7 +132,10 @@ def _foreign_data(scratch: Scratch, effect: str, key: bytes) -> Finding:
 
 
 async def _shards_problem(scratch: Scratch) -> Finding | None:
-    """Like `shards.require_one_shard`."""
+    """Return a finding if the address leads to several shards, or if that cannot be ruled out.
+
+    `shards.require_one_shard` refuses a lock's connection in the same cases, but its errors do not give the remedy.
+    """
     replies = await scratch.node.attempt_all([("EVAL", shards.REPLICATION_ID, 1, key) for key in SAMPLE_KEYS])
     for reply in replies:
         if isinstance(reply, NoPermissionError):

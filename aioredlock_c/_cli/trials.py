@@ -17,7 +17,6 @@ from .._keys import (
     CHANNEL_PATTERN,
     CHANNEL_PREFIX,
     READERS,
-    SAMPLE_CHANNELS,
     TURN,
     board_role,
     fence_key,
@@ -25,9 +24,11 @@ from .._keys import (
     queue_key,
     related_key,
 )
+from .._primitives.read_write import scripts as reader_scripts
+from .._primitives.semaphore import scripts as board_scripts
 from .._primitives.semaphore.permits import MAX_WITHOUT_BOARD
-from .._session import shards
-from .._session.probe import CAN_QUEUE
+from .._session.probe import CAN_QUEUE, QUEUE_LIST_COMMANDS, pubsub_commands
+from .._session.shards import has_unreachable_channels
 from .._transport.resp import CAN_RENEW
 from .findings import Finding, Status
 from .node import Reply, expect
@@ -115,11 +116,9 @@ async def queue(scratch: Scratch) -> Finding:
     effect = "waiters poll, and are not served in order"
     if _has_no_related_keys(scratch):
         return Finding("queue", Status.WARNING, effect, _USE_A_HASH_TAG)
-    numsub, publish, subscribe = (
-        ("shardnumsub", "spublish", "ssubscribe") if is_cluster else ("numsub", "publish", "subscribe")
-    )
+    numsub, publish, subscribe = map(str.lower, pubsub_commands(is_cluster))
     channel, key = scratch.random_name(CHANNEL_PREFIX), scratch.database.queue_key(scratch.name)
-    if is_cluster and await _has_unreachable_channels(scratch, key):
+    if is_cluster and await has_unreachable_channels(node.attempt, key, scratch.serves):
         message = f"{effect} (scripts behind this address cannot notify all waiters)"
         return Finding(
             "queue", Status.WARNING, message, "if order matters, connect to a cluster's nodes directly"
@@ -136,23 +135,14 @@ async def queue(scratch: Scratch) -> Finding:
     await node.close()
     for reply in reversed(replies):
         if isinstance(reply, RedisError):
-            remedy = f"allow +hello +{subscribe} +{publish} +pubsub|{numsub}"
-            remedy += f" +lpop +rpush +lrem +lpos +lrange &{CHANNEL_PATTERN}"
+            verbs = ["hello", subscribe, publish, f"pubsub|{numsub}", *QUEUE_LIST_COMMANDS]
+            remedy = f"{_allow(verbs)} &{CHANNEL_PATTERN}"
             if is_cluster:
                 remedy += " ~{NAME*, on Redis 7 or later"
             elif any(map(denies_key, replies[:2])):
                 remedy += " ~NAME*"
             return scratch.problem("queue", Status.WARNING, effect, reply, remedy)
     return Finding("queue", Status.OK, "waiters queue on the server")
-
-
-async def _has_unreachable_channels(scratch: Scratch, key: bytes) -> bool:
-    """Like `shards.has_unreachable_channels`."""
-    channels = filter(scratch.serves, SAMPLE_CHANNELS)
-    channel = await scratch.node.attempt("EVAL", shards.FIRST_UNREACHABLE_CHANNEL, 1, key, *channels)
-    if not isinstance(channel, bytes):
-        return False
-    return isinstance(await scratch.node.attempt("SPUBLISH", channel, ""), int)
 
 
 async def fencing(scratch: Scratch) -> Finding:
@@ -172,7 +162,7 @@ async def fencing(scratch: Scratch) -> Finding:
 
 
 async def read_write(scratch: Scratch) -> Finding:
-    """Try what a ReadWriteLock needs in addition to a lock: the commands in `reader_scripts`."""
+    """Try what a ReadWriteLock needs in addition to a lock."""
     effect = "ReadWriteLock does not work"
     if _has_no_related_keys(scratch):
         return Finding("read-write", Status.WARNING, effect, _USE_A_HASH_TAG)
@@ -182,7 +172,7 @@ async def read_write(scratch: Scratch) -> Finding:
         "read-write",
         effect,
         keys=[scratch.name, readers],
-        commands=[("SADD", readers, "x"), ("SREM", readers, "x"), ("SRANDMEMBER", readers, "1")],
+        commands=reader_scripts.sample_commands(readers),
         real_keys=_related_keys(scratch, scratch.sample_name, [TURN, READERS, f"{READERS}:{_SAMPLE_ID}"]),
     )
     return problem or Finding(
@@ -191,7 +181,7 @@ async def read_write(scratch: Scratch) -> Finding:
 
 
 async def semaphore(scratch: Scratch) -> Finding:
-    """Try what a large Semaphore needs in addition to a lock: the commands in `board_scripts`.
+    """Try what a large Semaphore needs in addition to a lock.
 
     Pub/sub is left to `queue`, because the board notifies only those waiters that use the queue.
     """
@@ -208,19 +198,7 @@ async def semaphore(scratch: Scratch) -> Finding:
         "semaphore",
         effect,
         keys=keys,
-        commands=[
-            ("TIME",),
-            ("ZADD", board, "0", "x"),
-            ("ZSCORE", board, "x"),
-            ("ZRANGEBYSCORE", board, "0", "0"),
-            ("HGET", waiters, "x"),
-            ("HSET", waiters, "x", "x"),
-            ("HDEL", waiters, "x"),
-            ("RPUSH", line, "x"),
-            ("LPOS", line, "x"),
-            ("LREM", line, "1", "x"),
-            ("LPOP", line),
-        ],
+        commands=board_scripts.sample_commands(board, line, waiters),
         real_keys=_related_keys(scratch, scratch.sample_name, roles),
     )
     message = f"Semaphore works, also with more than {MAX_WITHOUT_BOARD} permits"

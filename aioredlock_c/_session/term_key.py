@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import TypeAlias
 
 from .._clients.addresses import Address
 from .._core import _scripts
@@ -14,6 +16,9 @@ from .._transport.resp import ErrorReply, Link, pipeline
 from .shards import require_one_shard
 
 CANDIDATE_BATCHES = (range(16), range(16, 128), range(128, 1024))  # the numbers of a cluster's term keys
+
+# Returns the server's error for each key, or "" if it can be read. The `check` command passes its own.
+ErrorsOf: TypeAlias = Callable[[list[bytes]], Awaitable[list[str]]]
 
 
 def term_command(term_key: bytes, replicas: int) -> tuple[object, ...]:
@@ -35,7 +40,10 @@ async def find_term_key(link: Link, route: Route, name: str) -> bytes:
     Raises:
         Exception: The client library's error, if the connection fails or leads to several shards.
     """
-    term_key = await (_choose_on_cluster(link, route, name) if route.is_cluster else _choose(link, route))
+    if route.is_cluster:
+        term_key = await _choose_on_cluster(link, route, name)
+    else:
+        term_key = await standalone_term_key(partial(_errors_of, link, route))
     await require_one_shard(link, route, term_key)
     return term_key
 
@@ -57,20 +65,26 @@ async def begin_terms(route: Route, primaries: Iterable[Address], name: str, rep
     await asyncio.gather(*(begin(*address) for address in primaries))
 
 
-async def _choose(link: Link, route: Route) -> bytes:
-    """Version 0.3 needed only its own key on a standalone server, so a user may have no permission for ours."""
-    current, legacy = await _errors_of(link, route, [TERM_KEY, LEGACY_TERM_KEY])
+async def standalone_term_key(errors_of: ErrorsOf) -> bytes:
+    """Return the term key outside a cluster: that of version 0.3 if the user's ACL allows only that one."""
+    current, legacy = await errors_of([TERM_KEY, LEGACY_TERM_KEY])
     return LEGACY_TERM_KEY if current.startswith("NOPERM") and not legacy else TERM_KEY
 
 
-async def _choose_on_cluster(link: Link, route: Route, name: str) -> bytes:
+async def first_served_key(errors_of: ErrorsOf, key_of: Callable[[int], bytes]) -> bytes | None:
+    """Return the first of the numbered keys that a cluster node serves, or None if it has very few slots."""
     for numbers in CANDIDATE_BATCHES:
-        keys = [cluster_term_key(number) for number in numbers]
-        for key, error in zip(keys, await _errors_of(link, route, keys), strict=True):
+        keys = [key_of(number) for number in numbers]
+        for key, error in zip(keys, await errors_of(keys), strict=True):
             # The first lock reports other errors, such as a missing permission.
             if not error.startswith(("MOVED", "ASK", "CLUSTERDOWN")):
                 return key
-    return tagged_term_key(route.probe(name)[0])  # the node has very few slots
+    return None
+
+
+async def _choose_on_cluster(link: Link, route: Route, name: str) -> bytes:
+    key = await first_served_key(partial(_errors_of, link, route), cluster_term_key)
+    return key or tagged_term_key(route.probe(name)[0])
 
 
 async def _errors_of(link: Link, route: Route, keys: list[bytes]) -> list[str]:
