@@ -12,25 +12,19 @@ from types import ModuleType
 import pytest
 
 import aioredlock_c
-from aioredlock_c import base, demo, exceptions, holders, sync, testing
+from aioredlock_c import base, exceptions, holders, sync, testing
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGES = ("api-asyncio", "api-sync", "api-testing", "exceptions")
-MODULES = (aioredlock_c, sync, testing, exceptions, holders, base, demo)
+MODULES = (aioredlock_c, sync, testing, exceptions, holders, base)
 
 CONTEXT_MANAGER = ("__enter__", "__exit__", "__aenter__", "__aexit__")
 # These are redis-py's, so the reference pages describe them instead.
 FROM_REDIS_PY = {"LockError", "LockNotOwnedError", "register_scripts"}
 NOT_CREATED_BY_USERS = {"BaseLock", "Hold", "LockStats", "Server"}
-WITHOUT_ERRORS = {
-    *("is_locked", "remaining", "uuid", "server", "up", "down", "Holders", "everywhere"),
-    *("server_program", "end_with_parent"),
-}
+WITHOUT_ERRORS = {"is_locked", "remaining", "uuid", "server", "up", "down", "Holders", "everywhere"}
 # These stay importable, but applications do not need them.
-NOT_IN_THE_REFERENCE = {
-    *(f"aioredlock_c.demo.{name}" for name in demo.__all__),
-    *("aioredlock_c.holders.PAGE", "aioredlock_c.holders.PERMITS"),
-}
+NOT_IN_THE_REFERENCE = {"aioredlock_c.holders.PAGE", "aioredlock_c.holders.PERMITS"}
 
 
 def members_of(cls: type) -> Iterator[tuple[str, object]]:

@@ -82,3 +82,8 @@ def test_no_member_is_public_by_accident() -> None:
 def test_import_paths(module, names):
     for name in names.split():
         assert getattr(importlib.import_module(f"aioredlock_c.{module}"), name) is getattr(aioredlock_c, name)
+
+
+def test_the_parts_of_the_demo_stay_importable():
+    names = "NEXT NO_SERVER PROCESSES TASKS conduct count end_with_parent own_server run server_program work"
+    assert set(names.split()) <= set(vars(importlib.import_module("aioredlock_c.demo")))
