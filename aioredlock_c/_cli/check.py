@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
@@ -11,6 +10,7 @@ from redis.asyncio import Redis
 from redis.exceptions import NoPermissionError, RedisError
 
 from .._keys import queue_key
+from .._log import printable
 from . import trials
 from .database import Database
 from .findings import (
@@ -27,7 +27,7 @@ from .findings import (
     with_server_count,
 )
 from .node import NodeConnection
-from .output import EXIT_OK, escape
+from .output import EXIT_OK, print_json
 from .protection_trial import try_protection
 from .scratch import Scratch
 
@@ -63,6 +63,7 @@ class _CheckedPrimary:
 async def _examine(
     database: Database, node: NodeConnection, address: str | None, name: str | None
 ) -> _CheckedPrimary:
+    """Judge one primary's settings and try each lock type on it. `name` is the command's argument NAME."""
     primary = _CheckedPrimary(address)
     with primary.reporting_errors(database):
         facts = await _read_facts(node)
@@ -74,9 +75,8 @@ async def _examine(
             primary.scratch = scratch
             for trial in trials.queue, trials.fencing, trials.read_write, trials.semaphore:
                 primary.add(await trial(scratch))
-        primary.replicas = count_replicas(
-            facts, await _listed_replicas(node) if database.is_cluster else None
-        )
+        listed = await _listed_replicas(node) if database.is_cluster else None
+        primary.replicas = count_replicas(facts, listed)
         primary.add(judge_replicas(primary.replicas))
     return primary
 
@@ -103,7 +103,7 @@ async def _cluster_finding(database: Database) -> Finding:
 
 
 async def _protection_findings(database: Database, primaries: list[_CheckedPrimary]) -> list[Finding]:
-    """Find one value of `replicas` for all primaries, because a cluster client has only one."""
+    """Try `protect_locks` on all primaries with the same `replicas`, because a cluster client has only one value."""
     shards = [primary.replicas for primary in primaries if primary.replicas]
     required = max((shard.majority for shard in shards), default=0)
     problems: list[Finding] = []
@@ -111,9 +111,8 @@ async def _protection_findings(database: Database, primaries: list[_CheckedPrima
     for primary in primaries:
         with primary.reporting_errors(database):
             if primary.scratch and (finding := await try_protection(primary.scratch, required)):
-                (problems if finding.replicas is None else limitations).append(
-                    replace(finding, node=primary.address)
-                )
+                group = problems if finding.replicas is None else limitations
+                group.append(replace(finding, node=primary.address))
     if problems:
         return [with_server_count(problem, shards) for problem in problems]
     if not primaries or not all(primary.scratch for primary in primaries):
@@ -127,7 +126,7 @@ async def _protection_findings(database: Database, primaries: list[_CheckedPrima
 
 
 async def _findings(database: Database, name: str | None) -> list[Finding]:
-    # CLUSTER may have been renamed.
+    # If CLUSTER has been renamed, only INFO reveals a cluster.
     if database.is_cluster or (await _read_facts(database.seed)).get("cluster_enabled") == "1":
         findings = [await _cluster_finding(database)]
         primaries = await _examine_cluster(database, name)
@@ -140,7 +139,7 @@ async def _findings(database: Database, name: str | None) -> list[Finding]:
 def _as_line(finding: Finding) -> str:
     node = f"{finding.node}: " if finding.node else ""
     remedy = f". Remedy: {finding.remedy}" if finding.remedy else ""
-    return escape(f"{finding.status.value:<8} {finding.check:<12} {node}{finding.message}{remedy}")
+    return printable(f"{finding.status.value:<8} {finding.check:<12} {node}{finding.message}{remedy}")
 
 
 async def check(client: Redis, server: str, key: str | None = None, *, as_json: bool = False) -> int:
@@ -165,8 +164,7 @@ async def check(client: Redis, server: str, key: str | None = None, *, as_json: 
         findings = await _findings(database, key)
     findings[0] = replace(findings[0], message=f"{server}: {findings[0].message}")
     if as_json:
-        objects = (json.dumps(asdict(finding) | {"status": finding.status.value}) for finding in findings)
-        print("[" + ",\n ".join(objects) + "]")
+        print_json(asdict(finding) | {"status": finding.status.value} for finding in findings)
     else:
         print("\n".join(map(_as_line, findings)))
     is_fit = all(finding.status in (Status.OK, Status.WARNING) for finding in findings)

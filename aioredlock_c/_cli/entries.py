@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, IntEnum
 
@@ -12,10 +13,14 @@ from redis.exceptions import NoPermissionError
 
 from .._keys import (
     BELL_KEY,
+    LINE,
     LOCK_NAME,
     OWNER_CHANNEL_PATTERN,
+    PERMIT_KEY,
     READ_WRITE_KEY,
+    board_role,
     owner_channel_prefix,
+    related_key,
 )
 from ..owner import owner_in
 from .database import Database
@@ -105,6 +110,7 @@ class KeyEntry:
 
 
 def _kind_of_foreign(entry: KeyEntry) -> Kind:
+    """Classify a value that does not have the format of this package's tokens."""
     if _REDIS_PY_FORMAT.fullmatch(entry.value):
         return Kind.POSSIBLE
     if len(entry.value) > MAX_TOKEN_BYTES or entry.value.startswith((b"{", b"[")):
@@ -113,13 +119,16 @@ def _kind_of_foreign(entry: KeyEntry) -> Kind:
 
 
 def _kind_of_ours(entry: KeyEntry, age: int) -> Kind:
+    """Classify a value in the format of this package's tokens, which an application's own UUID can have too."""
     labelled, connected = b":" in entry.value, entry.channel is not None
     named = bool(LOCK_NAME.search(entry.name) or READ_WRITE_KEY.fullmatch(entry.name))
-    # One random UUID in 2,900 looks recent. A listing can meet millions, so this never reveals a bare UUID.
+    # One random UUID in 2,900 looks recent, and a listing can meet millions. So this alone never makes a key CERTAIN.
     recent = -MAX_CLOCK_LEAD <= age <= MAX_RECENT_AGE
-    marks = sum((entry.serves_queue, named, labelled, connected, bool(entry.waiting)))
-    is_our_token = marks >= 2 or (recent and (labelled or connected))
-    if entry.ttl_ms < 0:  # locks always write this format with an expiry; a record may hold a copy of a token
+    evidence = sum((entry.serves_queue, named, labelled, connected, bool(entry.waiting)))
+    is_our_token = evidence >= 2 or (recent and (labelled or connected))
+    if (
+        entry.ttl_ms < 0
+    ):  # a lock with such a token always expires, so this may be an application's copy of one
         return Kind.POSSIBLE if named or is_our_token else Kind.CUSTOM
     if is_our_token:
         return Kind.CERTAIN
@@ -205,3 +214,30 @@ async def read_entries(
     ]
     await classify(database, entries)
     return entries, denied
+
+
+def _possible_limits(held: set[int]) -> set[int]:
+    """Guess the limit, which is part of the list's key. While processes wait, most permits up to it are held."""
+    return held | set(range(max(held), max(held) + len(held) + 1))
+
+
+async def count_permit_waiters(database: Database, entries: Iterable[KeyEntry]) -> None:
+    """Update `waiting` of the permits, because the waiters of a large semaphore are in one list and not in queues.
+
+    `entries` must include all held permits of their semaphores.
+    """
+    semaphores: dict[str, dict[int, KeyEntry]] = defaultdict(dict)
+    for entry in entries:
+        if entry.kind >= Kind.RECOGNIZED and (found := PERMIT_KEY.fullmatch(entry.name)):
+            semaphores[found["name"]][int(found["number"])] = entry
+    names_by_key = {
+        database.encode(key): name
+        for name, permits in semaphores.items()
+        for limit in _possible_limits(set(permits))
+        if (key := related_key(name, board_role(LINE, limit), database.is_cluster))
+    }
+    lengths = await database.for_each("LLEN", list(names_by_key))
+    for name, length in zip(names_by_key.values(), lengths, strict=True):
+        if isinstance(length, int) and length:
+            for permit in semaphores[name].values():
+                permit.waiting = max(permit.waiting or 0, length)  # a process can be in a queue and the list

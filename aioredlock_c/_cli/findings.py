@@ -114,7 +114,8 @@ def count_replicas(facts: Mapping[str, str], listed: int | None) -> Replicas | N
         return None
     known = max(int(facts["connected_slaves"]), listed or 0)
     online = sum(_is_online(value) for name, value in facts.items() if re.fullmatch(r"slave\d+", name))
-    return Replicas(known, online, not known and listed is None and facts.get("repl_backlog_active") == "1")
+    may_have_more = not known and listed is None and facts.get("repl_backlog_active") == "1"
+    return Replicas(known, online, may_have_more)
 
 
 def judge_replicas(replicas: Replicas | None) -> Finding:

@@ -8,11 +8,10 @@ from dataclasses import dataclass, field
 
 from redis.exceptions import NoPermissionError
 
-from .._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, related_key
+from .._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, permit_key, related_key
 from .database import Database
-from .entries import KeyEntry, Kind, read_entries
+from .entries import KeyEntry, Kind, count_permit_waiters, read_entries
 from .output import CommandError
-from .permit_waiters import count_waiters
 from .roles import assign_roles, read_parts
 from .scan import count_keys, scan_keys
 
@@ -68,17 +67,14 @@ async def _add_permits(database: Database, name: str, found: Candidates) -> None
     """Search for permits. The server does not know a semaphore's limit, and any permit can be free."""
 
     async def read(numbers: Iterable[int]) -> bool:
-        entries, denied = await read_entries(
-            database, [f"{name}{PERMIT_INFIX}{number}" for number in numbers]
-        )
+        entries, denied = await read_entries(database, [permit_key(name, number) for number in numbers])
         found.permits += entries
         found.denied |= denied
         return bool(entries)
 
-    if not await read(range(1, PERMITS + 1)) and (
-        found.recognized or f"{name}{PERMIT_INFIX}1" in found.denied
-    ):
-        return
+    has_permits = await read(range(1, PERMITS + 1))
+    if not has_permits and (found.recognized or permit_key(name, 1) in found.denied):
+        return  # the name is that of another lock type, or the user may not read permits
     numbers = await _scan_permit_numbers(database, name)
     if numbers is not None:
         await read(sorted(number for number in numbers if number > PERMITS))
@@ -95,14 +91,14 @@ async def look_up(database: Database, name: str, exact: bool = False) -> Candida
         RedisError: A key could not be read. Missing permissions are tolerated if another key holds the lock.
     """
     found = Candidates(*await read_entries(database, [name] if exact else [REDISSON_PREFIX + name, name]))
-    denied_readers = {}  # no error: users whose key patterns do not cover them can still look up other locks
+    denied_readers = {}  # kept apart, so that a user who may not read a set of readers can look up other locks
     if not exact:
         try:
             found.direct = await assign_roles(database, found.direct + await read_parts(database, name))
         except NoPermissionError as error:
             denied_readers[related_key(name, READERS, database.is_cluster) or name] = error
         await _add_permits(database, name, found)
-        await count_waiters(database, found.permits)
+        await count_permit_waiters(database, found.permits)
     if found.denied and not any(entry.kind >= Kind.POSSIBLE for entry in found.entries):
         key = name if name in found.denied else next(iter(found.denied))
         hint = "" if exact else "; grant access, or give the lock's full key with --exact"

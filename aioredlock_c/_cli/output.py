@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import sys
+from collections.abc import Iterable, Mapping
 
 from redis.exceptions import RedisError
+
+from .._log import printable
 
 EXIT_OK, EXIT_FREE, EXIT_ERROR = 0, 1, 2
 
 
 class CommandError(RedisError):
     """A failure whose message is written for the operator and contains no credentials."""
-
-
-def escape(text: str) -> str:
-    """Replace control characters, and anything else that is not printable, with Python's escapes."""
-    if text.isprintable():
-        return text
-    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
 
 
 def shell_word(text: str) -> str:
@@ -33,9 +30,14 @@ def shell_word(text: str) -> str:
     return f"$'{''.join(parts)}'"
 
 
+def print_json(objects: Iterable[Mapping[str, object]]) -> None:
+    """Print a JSON array with one object on each line."""
+    print("[" + ",\n ".join(map(json.dumps, objects)) + "]")
+
+
 def note(line: str) -> None:
     """Print one line on stderr."""
-    print(escape(line), file=sys.stderr)
+    print(printable(line), file=sys.stderr)
 
 
 def note_if_pattern(name: str) -> None:
@@ -48,7 +50,7 @@ def note_if_pattern(name: str) -> None:
 
 
 def _rounded_age(seconds: int) -> str:
-    """A token's timestamp is accurate to 16 s, so seconds would suggest a precision that it lacks."""
+    """Describe an age in minutes, because a token's timestamp is accurate only to 16 s."""
     if seconds < 45:
         return "less than a minute"
     hours, minutes = divmod(round(seconds / 60), 60)

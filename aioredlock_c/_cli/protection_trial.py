@@ -1,4 +1,4 @@
-"""Try `protect_locks` on one primary, without beginning a term."""
+"""Try `protect_locks` on one primary, without writing its term key, which would start a grace period."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ WAIT_SAMPLES = 3  # all must succeed, so that one lucky acknowledgement does not
 _NOT_WORKING = "protect_locks() does not work"
 _ALLOW_KEYS = f"allow ~{TERM_KEY_PATTERN}"
 
-# Precedes a term's script. That then judges the real key as it does for a lock, but its SET is only checked.
+# Put before the engine's TERM script, this replaces its SET with a permission check. The rest runs as for a lock.
 _WITHOUT_WRITING = """\
 local real = redis
 local redis = setmetatable({}, {__index = real})
@@ -150,7 +150,10 @@ async def _shards_problem(scratch: Scratch) -> Finding | None:
 
 
 async def _replicas_problem(scratch: Scratch, replicas: int, has_term: bool) -> Finding | None:
-    """Give the replicas as long as a lock's first attempt does. Without a term, too few of them respond at all."""
+    """Return a finding unless enough replicas confirm a write within the time that a lock's first attempt allows.
+
+    `has_term` is false if the TERM script has already found too few responsive replicas.
+    """
     needed = f"protect_locks(redis, replicas={replicas}) is needed to cover a failover, but"
     timeout_ms = math.ceil(
         1000 * min(MAX_WAIT_TIMEOUT, scratch.node.socket_timeout / WAITS_PER_SOCKET_TIMEOUT)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from redis.asyncio import Redis
 
+from .._log import printable
 from .database import Database
 from .entries import MAX_TOKEN_BYTES, KeyEntry, Kind, Role
 from .lookup import Candidates, look_up
-from .output import EXIT_ERROR, EXIT_FREE, EXIT_OK, CommandError, escape, note, note_if_pattern, shell_word
+from .output import EXIT_ERROR, EXIT_FREE, EXIT_OK, CommandError, note, note_if_pattern, shell_word
 from .revoke import Notification, Outcome, notify, revoke
 from .roles import remove_reader_id
 
@@ -36,13 +37,14 @@ def _unambiguous_locks(found: Candidates) -> list[KeyEntry]:
     """Return the keys of the one lock or semaphore that the name refers to; otherwise nothing."""
     direct = [entry for entry in found.direct if entry.is_uuid]
     permits = [entry for entry in found.permits if entry.is_uuid]
-    meanings = len({entry.title for entry in direct}) + bool(permits)
-    if meanings == 1 and all(entry.kind >= Kind.RECOGNIZED for entry in direct + permits):
+    distinct_locks = len({entry.title for entry in direct}) + bool(permits)
+    if distinct_locks == 1 and all(entry.kind >= Kind.RECOGNIZED for entry in direct + permits):
         return direct + permits
     return []
 
 
 def _with_token(found: Candidates, token: bytes) -> list[KeyEntry]:
+    """Return the key that was named with `--token`, if it exists. Raise CommandError if it has another value."""
     for entry in found.entries:
         if entry.value != token or len(token) > MAX_TOKEN_BYTES:
             raise CommandError(
@@ -60,26 +62,24 @@ def _list_candidates(name: str, found: Candidates) -> None:
         if entry.kind > Kind.DATA:
             options = "--force --exact" if entry.kind >= Kind.POSSIBLE else "--force --token TOKEN"
             key = shell_word(entry.name)
-            arguments = f"{options} -- {key}" if key.lstrip("$'").startswith("-") else f"{key} {options}"
+            looks_like_option = key.lstrip("$'").startswith("-")
+            arguments = f"{options} -- {key}" if looks_like_option else f"{key} {options}"
             holder = f" held by {entry.owner}" if entry.kind is Kind.CERTAIN else ""
             expiry = "no expiry" if entry.ttl_ms < 0 else f"expires in {entry.ttl_ms / 1000:.1f} s"
             note(f"  {entry.name}: {_DESCRIPTIONS[entry.kind]}{holder}; {expiry}")
             note(f"    python -m aioredlock_c release {arguments}")
 
 
-def _subject(entry: KeyEntry) -> str:
-    return entry.name if entry.role is None else f"{entry.title} ({entry.role.value})"
-
-
 def _report(entry: KeyEntry, notification: Notification) -> str:
-    names = {"key": escape(_subject(entry)), "owner": escape(entry.owner)}
+    subject = entry.name if entry.role is None else f"{entry.title} ({entry.role.value})"
+    names = {"key": printable(subject), "owner": printable(entry.owner)}
     if notification.failure is not None:
-        return _NOT_NOTIFIED.format(**names, failure=escape(notification.failure))
+        return _NOT_NOTIFIED.format(**names, failure=printable(notification.failure))
     return (FORCED if notification.delivered else _BROADCAST).format(**names)
 
 
 async def _clean_up(database: Database, released: KeyEntry) -> None:
-    """Remove what else a reader or a writer has on the server."""
+    """After a forced release, remove a reader from the set of readers, or release a writer's turn."""
     if released.role is Role.READER:
         await remove_reader_id(database, released)
     elif released.turn is not None and await revoke(database, released.turn) is Outcome.RELEASED:
@@ -145,9 +145,10 @@ async def release(
             note(f"Keys that this user may not read were skipped, such as '{next(iter(found.denied))}'.")
         if not found.entries:
             note_if_pattern(key)
-        targets = [entry for entry in targets if entry.role is not Role.WAITING_WRITER]  # it enters next
+        # A writer that waits for readers is not a holder. It acquires the lock once they are released.
+        targets = [entry for entry in targets if entry.role is not Role.WAITING_WRITER]
         if dry_run and targets:
             for entry in targets:
-                print(escape(f"Would release {entry.title}, held by {entry.owner}: {entry.lease}"))
+                print(printable(f"Would release {entry.title}, held by {entry.owner}: {entry.lease}"))
             return EXIT_OK
         return await _release_all(database, targets)

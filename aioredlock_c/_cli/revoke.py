@@ -35,7 +35,7 @@ def _publish_verb(database: Database) -> str:
 
 
 async def _can_grant(database: Database, entry: KeyEntry) -> bool:
-    """Check that the queue's script may publish: otherwise it would fail after it has changed the key."""
+    """Return whether the lock has waiters and the user may publish. A grant would otherwise fail halfway."""
     if not entry.waiting:
         return False
     node = database.node_of(database.encode(entry.name))
@@ -58,9 +58,9 @@ async def revoke(database: Database, entry: KeyEntry) -> Outcome:
             reply = await database.run_script(
                 scripts["QUEUE"][0], keys, "LEAVE", entry.value, "0", "0", *sharded
             )
-            if reply in (1, -1):
+            if reply in (1, -1):  # both mean that the key had this value
                 return Outcome.RELEASED
-        # With its single key, this also works while a migration has separated the lock from its queue.
+        # RELEASE has a single key, so it also works while a migration has separated the lock from its queue.
         reply = await database.run_script(scripts["RELEASE"][0], [key], entry.value)
     except RedisError as error:
         raise CommandError(

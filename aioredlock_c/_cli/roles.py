@@ -53,16 +53,19 @@ async def read_parts(database: Database, name: str) -> list[KeyEntry]:
     return [*turn.values(), *await _read_readers(database, name)]
 
 
-def _assign_by_key(entry: KeyEntry) -> None:
+def _assign_reader_or_turn(entry: KeyEntry) -> None:
     if found := READ_WRITE_KEY.fullmatch(entry.name):
         entry.lock_name = found["name"] or found["tag"]
         entry.role = Role.READER if found["reader"] else Role.TURN
 
 
 async def _assign_writer(database: Database, entry: KeyEntry, turn: KeyEntry) -> None:
+    """Add the turn's waiters to a held key, and mark that key as a writer if its process also holds the turn."""
     entry.waiting = None if entry.waiting is None or turn.waiting is None else entry.waiting + turn.waiting
     process = entry.value[PROCESS_TAG]
-    if turn.value[PROCESS_TAG] != process:  # a plain Lock, for which the holder of the turn waits
+    if (
+        turn.value[PROCESS_TAG] != process
+    ):  # the key is held by a plain Lock, and the turn's holder waits for it
         return
     readers = [reader.value[PROCESS_TAG] for reader in await _read_readers(database, entry.name)]
     entry.lock_name, entry.turn = entry.name, turn
@@ -73,10 +76,10 @@ async def _assign_writer(database: Database, entry: KeyEntry, turn: KeyEntry) ->
 
 
 async def assign_roles(database: Database, entries: Sequence[KeyEntry]) -> list[KeyEntry]:
-    """Fill in the roles. Return the entries without the turns, except for those whose lock has no writer."""
+    """Fill in the roles, and return the entries to show. A turn is left out if its lock's main key is held."""
     locks = [entry for entry in entries if entry.kind >= Kind.RECOGNIZED]
     for entry in locks:
-        _assign_by_key(entry)
+        _assign_reader_or_turn(entry)
     by_turn = {
         related_key(entry.name, TURN, database.is_cluster): entry for entry in locks if entry.role is None
     }

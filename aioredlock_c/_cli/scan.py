@@ -9,10 +9,9 @@ from redis.exceptions import RedisError
 
 from .._keys import PERMIT_INFIX, PERMIT_KEY, REDISSON_PREFIX
 from .database import Database
-from .entries import MAX_TOKEN_BYTES, MISSING, KeyEntry, Kind, classify, read_entries
+from .entries import MAX_TOKEN_BYTES, MISSING, KeyEntry, Kind, classify, count_permit_waiters, read_entries
 from .node import NodeConnection, expect
 from .output import CommandError
-from .permit_waiters import count_waiters
 from .roles import assign_roles
 
 PAGE = 1000  # keys per SCAN; the script occupies the server for a few milliseconds
@@ -80,7 +79,7 @@ async def scan_keys(
 
 
 async def _pages(database: Database, node: NodeConnection, pattern: bytes) -> AsyncIterator[_Page]:
-    """Filter on the server for as long as it runs the script; leave the remaining keys to the caller."""
+    """Yield a node's likely locks, filtered by a script. If the server refuses that, yield the keys as `unread`."""
     cursor = b"0"
     arguments = pattern, PAGE, MAX_TOKEN_BYTES, REDISSON_PREFIX, PERMIT_INFIX
     while isinstance(reply := await node.attempt("EVAL", _FILTER, 0, cursor, *arguments), list):
@@ -134,7 +133,7 @@ async def scan_locks(
             if on_progress is not None:
                 on_progress(scanned, total)
     if permits:
-        await count_waiters(database, permits)
+        await count_permit_waiters(database, permits)
         yield permits
     if denied_count:
         raise CommandError(

@@ -35,8 +35,9 @@ end
 redis.call('DEL', unpack(KEYS))
 return errors
 """
+# The end of an error reply that repeats the command's arguments or the script's digest.
 _ECHO = re.compile(r", with args beginning.*| script: \w{40}.*", re.DOTALL)
-# By a part of the error's class name or text.
+# The remedy for an error whose class name or text contains the key.
 _REMEDIES = {
     "OutOfMemory": "free memory or raise maxmemory",
     "ReadOnly": "use the URL of the primary",

@@ -1,4 +1,4 @@
-"""Try the commands and keys of each kind of lock on one primary. The other trials require that `locking` is ok.
+"""Try the commands and keys of each kind of lock on one primary. `locking` must pass before the others run.
 
 Commands are tried on scratch keys. An ACL pattern can match those but not the keys of the application's lock, so
 access to these is checked too.
@@ -47,6 +47,7 @@ def _key_patterns(scratch: Scratch) -> str:
 
 
 def _has_no_related_keys(scratch: Scratch) -> bool:
+    """Return whether no other key can be in the name's cluster slot, because it has a "}" but no hash tag."""
     return related_key(scratch.name, READERS, scratch.database.is_cluster) is None
 
 
@@ -86,7 +87,7 @@ async def locking(scratch: Scratch) -> Finding:
             ("PTTL", key),
         ]
     )
-    if errors:  # a script would fail for the same reason
+    if errors:  # the real scripts would fail on the same commands, so try only whether EVAL is allowed
         errors |= await scratch.errors_of([("EVAL", DECLARE, 1, key)])
     else:
         errors = await scratch.errors_of([("EVAL", CAN_RENEW, 1, key), ("EVAL", release, 1, key, "x")])
@@ -99,10 +100,10 @@ async def locking(scratch: Scratch) -> Finding:
         expect(reply, int)
         return Finding("permissions", Status.OK, "locks can be acquired, renewed and released")
 
-    if errors := {verb: error for verb, error in errors.items() if not denies_key(error)}:
-        effect = f"locks do not work: the server refuses {', '.join(errors)}"
-        remedy = f"{_allow(list(errors))}, without renaming"
-        return scratch.problem("permissions", Status.FAIL, effect, next(iter(errors.values())), remedy)
+    if refused := {verb: error for verb, error in errors.items() if not denies_key(error)}:
+        effect = f"locks do not work: the server refuses {', '.join(refused)}"
+        remedy = f"{_allow(list(refused))}, without renaming"
+        return scratch.problem("permissions", Status.FAIL, effect, next(iter(refused.values())), remedy)
     if scratch.lock_name is not None:
         message = "this user may not access all keys that start with NAME"
         return Finding("permissions", Status.FAIL, message, "allow ~NAME*")

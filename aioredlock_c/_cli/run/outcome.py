@@ -7,7 +7,7 @@ import os
 import sys
 from contextlib import suppress
 
-from ..output import escape
+from ..._log import printable
 
 EXIT_UNAVAILABLE, EXIT_BUSY = 69, 75  # EX_UNAVAILABLE and EX_TEMPFAIL of sysexits.h
 EXIT_AT_MOST, EXIT_LOST = 124, 125  # as for timeout(1), when the time is up and when it fails
@@ -20,7 +20,7 @@ def report(line: str) -> None:
     # so the line bypasses the buffer.
     if sys.stderr is not None:
         with suppress(OSError):
-            os.write(sys.stderr.fileno(), os.fsencode(f"aioredlock-c: {escape(line)}\n"))
+            os.write(sys.stderr.fileno(), os.fsencode(f"aioredlock-c: {printable(line)}\n"))
 
 
 class ReportHandler(logging.Handler):
