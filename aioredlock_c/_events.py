@@ -40,7 +40,7 @@ class LockEvent(NamedTuple):
 
 @dataclass(frozen=True, eq=False)
 class Observer:
-    """A callback, and a test of which locks it observes. The test gets the lock and its client."""
+    """A callback of `watch_locks`. `matches(lock, client)` returns whether it observes a lock."""
 
     callback: Callable[[LockEvent], object]
     matches: Callable[[object, object], bool]
@@ -97,7 +97,7 @@ class Observation:
             self.wait_ended("failed" if isinstance(error, Exception) else "cancelled")
 
     def release_started(self) -> None:
-        """End the hold. The releasing caller reports it, once the outcome is known."""
+        """Record the end of the hold. The releasing caller reports it with `hold_ended`, once the outcome is known."""
         self._released_at = time.monotonic()
 
     def hold_ended(self, outcome: Outcome, ended_at: float | None = None) -> None:
@@ -110,13 +110,14 @@ class Observation:
         self._emit(LockEvent(self._key, "hold", outcome, ended_at - self._started_at))
 
     def lost(self, error: LockLostError) -> None:
-        """Report a loss. This is a loss callback, so it must not block the I/O thread."""
+        """Report a loss. For a synchronous lock this runs on the I/O thread, so observers get the callback thread."""
         if not self._threaded:
             self.hold_ended(error.reason or "unconfirmed")
-        elif self._released_at is None:
+        elif self._released_at is None:  # otherwise the releasing thread reports the loss
             run_later(self.hold_ended, error.reason or "unconfirmed", time.monotonic())
 
     def _emit(self, event: LockEvent) -> None:
+        """Call the observers that are still registered. Only a signal handler's exception reaches the caller."""
         for observer in self._observers:
             try:
                 if observer in _observers:

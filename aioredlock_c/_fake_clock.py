@@ -37,7 +37,7 @@ class FakeClock:
         self.steps = 0  # taken so far
         self._pool, self._store = pool, store
         self._mutex = threading.RLock()
-        # Since when, in real time, a session has yet to run its timers, or has been seen with I/O in progress.
+        # The real time at which a session was asked to run its timers, and at which it was first seen doing I/O.
         self._tick_due_since: dict[Session, float] = {}
         self._busy_since: dict[Session, float] = {}
 
@@ -46,7 +46,7 @@ class FakeClock:
         return [each for each in _core._sessions() if isinstance(each, Session) and each.pool() is self._pool]
 
     def advance(self, at_least: float = 0.0, at_most: float = math.inf) -> None:
-        """Take one step, unless a loop has to catch up first.
+        """Move the clock to the next deadline of any lock, unless a loop still has to process the previous step.
 
         Args:
             at_least: The minimum step in seconds, unless another loop has an earlier deadline.
@@ -61,11 +61,11 @@ class FakeClock:
                     self._renew_overdue(session)
                 lag, is_own = self._lag(session), session.loop is own_loop
                 is_blocked = lag is not None and lag > BLOCKED_TIMEOUT
-                if is_own or not (is_blocked or session._is_idle()):
+                if is_own or not (is_blocked or session._is_idle()):  # stop at the session's next timer
                     if lag is not None and not is_blocked:
                         lagging.append(session.loop)
                     step = min(step, max(session._due - session.loop.time(), at_least if is_own else 0))
-                elif renews:
+                elif renews:  # stop when `_renew_overdue` has to act for the session
                     step = min(step, session._overdue_in())
             # Another thread may have sent a command since the check above, and the step would time it out.
             if not lagging and _core._skip_unless_used(step, since=now):
@@ -87,7 +87,9 @@ class FakeClock:
         """Return the seconds of real time for which a session has held up the clock, or None if it has caught up."""
         if not session.loop.is_running():
             return math.inf
-        since = self._tick_due_since.get(session)  # first, because a tick may start I/O before it ends
+        since = self._tick_due_since.get(
+            session
+        )  # read before `_is_busy`, because a tick may start I/O and end
         if not self._is_busy(session):
             self._busy_since.pop(session, None)
         elif session not in self._busy_since:
@@ -101,13 +103,14 @@ class FakeClock:
         return session._is_busy() or (connecting and not self._store.is_down)
 
     def _await_replies(self, session: Session) -> None:
-        """Note the end of a session's I/O, even if the clock is no longer advancing by then."""
+        """Poll on the session's loop until its I/O has ended, and record that even if no further step is taken."""
         if self._is_busy(session):
             call_soon(self._await_replies, session)
         else:
             self._busy_since.pop(session, None)
 
     def _request_tick(self, session: Session) -> None:
+        """Have the session run its timers on its loop. The clock waits for that before the next step."""
         if session not in self._tick_due_since:
             self._tick_due_since[session] = _core._monotonic()
             call_soon(self._tick, session)
@@ -117,6 +120,7 @@ class FakeClock:
         del self._tick_due_since[session]
 
     def _renew_overdue(self, session: Session) -> None:
+        """Renew the leases that the session's loop has failed to renew in time, as the watchdog thread would."""
         for lease in session._take_overdue(Lease):
             command, *arguments = map(as_text, lease.renew_command())
             reply = self._store.execute(command, arguments)

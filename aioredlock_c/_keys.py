@@ -18,12 +18,12 @@ READERS = "readers"  # the set of reader IDs; the lock of one reader is "<that k
 # The roles of a large semaphore's keys, for `board_role`, in the order of its scripts' KEYS.
 BELL, LINE = "bell", "line"
 BOARD_ROLES = (BELL, "board", LINE, "waiters")
-# Of `protect_locks`, one for each primary. They never get a client's prefix.
+# With `protect_locks`, each primary records in a term key since when it has been the primary. It gets no prefix.
 TERM_KEY = b"arl-term:v2"
 LEGACY_TERM_KEY = b"arl-term"  # of version 0.3, whose processes would overwrite any other format
 TERM_KEY_PATTERN = "arl-term*"  # for an ACL
-# Only declared, never written. The suffix spreads them over a proxy's hash ring, on which names that differ only in
-# their last character may be neighbors.
+# For detecting shards; never written. The suffix spreads them over a proxy's hash ring, on which names that differ
+# only in their last character may be neighbors.
 SAMPLE_KEYS = tuple(f"arl-term:{number}:sample" for number in range(32))
 RELAY_PROBE_KEY = b"redisson::arl-queue:0"  # never written
 
@@ -78,7 +78,7 @@ def board_role(role: str, limit: int) -> str:
 
 
 def check_prefix(name: str | None) -> str:
-    """Return how the temporary keys of the `check` command begin, if it is given the name of a lock or none."""
+    """Return the prefix of the `check` command's temporary keys. `name` is its optional argument NAME."""
     return "arl-check:" if name is None else f"{name}:arl-check:"
 
 

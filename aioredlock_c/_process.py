@@ -1,4 +1,4 @@
-"""Take the package's background threads through forks and interpreter exit."""
+"""Pause the package's background threads for a fork, and stop them at interpreter exit."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Service(Protocol):
 _services: list[Service] = []
 _generation = _fork_generation()  # of the process that the services' state belongs to
 _forks_started = 0
-_forks_finished = 0
+_forks_finished = 0  # the value of `_forks_started` when the latest fork returned
 _forking = False
 _forking_thread: int | None = None  # of the latest fork
 
@@ -101,14 +101,16 @@ def _after_fork_in_child() -> None:
 def _after_fork_in_parent() -> None:
     global _forks_finished
     _forks_finished = _forks_started
-    # Do not wait for the main thread, which may be blocked. CPython warns about another thread's fork in any case.
+    # The main thread resumes after os.fork() has returned, to avoid CPython's warning about threads. If another thread
+    # has forked, the main thread may be blocked and the warning is unavoidable, so resume now.
     if threading.current_thread() is not threading.main_thread():
         _resume()
 
 
 def _resume() -> None:
+    """Restart the services in the parent after a fork."""
     global _forking
-    # The main thread's call may come late: during the next fork, or in a child before its hook.
+    # The main thread may get here late, when the next fork has begun or even in that fork's child. Do nothing then.
     if _generation == _fork_generation() and _forks_finished == _forks_started:
         _forking = False
         for service in _services:
@@ -116,6 +118,7 @@ def _resume() -> None:
 
 
 def _stop() -> None:
+    """Stop the services after all `atexit` handlers. A subinterpreter must also be left without threads."""
     notice_fork()
     for service in reversed(_services):
         service.stop()
@@ -125,9 +128,9 @@ def _stop() -> None:
 
 
 def _end_threads_early() -> None:
-    """End the threads before the exit handlers, which start them again if they need them."""
+    """End the threads before mod_wsgi frees their state. Exit handlers that use locks start them again."""
     for service in reversed(_services):
-        if sys.version_info[:2] == (3, 12):  # it starts no threads at exit, so their work there is due now
+        if sys.version_info[:2] == (3, 12):  # that version starts no threads at exit, so finish the work now
             service.stop()
         else:
             service.pause()

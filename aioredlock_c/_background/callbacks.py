@@ -33,7 +33,7 @@ _logger = logging.getLogger("aioredlock_c")
 
 
 class _CallbackService:
-    """The queue and its thread. Adding a callback waits for no mutex, because finalizers do it too."""
+    """The queue and its thread, as a `_process.Service`. `add` waits for no mutex, because finalizers call it."""
 
     def __init__(self) -> None:
         self._pending: deque[Callable[[], object]] = deque()
@@ -83,15 +83,18 @@ class _CallbackService:
             threads.spawn(self._work, "aioredlock_c callbacks")
 
     def _work(self) -> None:
+        """Run callbacks until the queue stays empty or a fork begins, unless another thread is doing that."""
         working = self._working
-        # Check again after the release: a callback added just before it has started no thread.
+        # A callback that is added just before `working` is released starts no thread, so check again afterwards.
         while self._has_work() and working.acquire(blocking=False):
             try:
-                if not greenlets.are_greenlets():
+                if not greenlets.are_greenlets():  # `pause` has to join only a system thread
                     self._thread = threading.current_thread()
                 while self._has_work():
                     self._run_next()
-                    if working is not self._working:  # a greenlet survives in a forked child
+                    if (
+                        working is not self._working
+                    ):  # this greenlet has survived a fork, and the child has a new queue
                         return
                     if not self._pending:
                         _sleep(IDLE_TIMEOUT)

@@ -86,6 +86,8 @@ def call_after_exit_handlers(callback: Callable[[], object]) -> None:
 
 
 class _LastExitHandler:
+    """An `atexit` handler that runs its callback not when it is called, but when it is collected afterwards."""
+
     def __init__(self, callback: Callable[[], object]) -> None:
         self._callback = callback
         self._exiting = False  # multiprocessing discards a child's handlers without calling them

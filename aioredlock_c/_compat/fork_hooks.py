@@ -19,8 +19,8 @@ _fork_call: list[tuple[FrameType, int]] = []  # the frame that forks on the main
 def register_at_fork(**hooks: Callable[[], object]) -> None:
     """Like `os.register_at_fork`, but a hook that a signal handler interrupts is called again.
 
-    CPython would discard the handler's exception. The parent raises it when `os.fork()` has returned. A child does
-    not: it would unwind its parent's stack before it has reached its own `try`.
+    CPython would discard the handler's exception. Here the parent raises it when `os.fork()` has returned. A child
+    still discards it: the child has not reached its own `try` yet, so the exception would unwind the parent's code.
     """
     if sys.platform != "win32":
         for when, hook in hooks.items():
@@ -44,13 +44,20 @@ def call_after_fork_returns(callback: Callable[[], object]) -> None:
         _fork_call.clear()
 
     def finish() -> bool:
+        """Run `callback`, and raise any exception that the fork hooks have kept. Return True to be called again."""
         try:
             callback()
         except Exception:
-            # C repeats only for a signal handler that it recognizes, and this one may have uninstalled itself.
+            # A signal handler may have uninstalled itself before it raised. The extension then does not recognize its
+            # exception and does not call this function again, so repeat the callback here.
             callback()
             raise
-        return _raise_interruption()
+        if _interruptions and _is_inside_fork():  # the application's hook would swallow the exception
+            return True
+        _fork_call.clear()
+        if _interruptions:
+            raise _interruptions.pop()
+        return False
 
     register_at_fork(before=note_caller, after_in_child=forget_parent)
     if sys.platform != "win32":
@@ -58,20 +65,7 @@ def call_after_fork_returns(callback: Callable[[], object]) -> None:
         os.register_at_fork(after_in_parent=functools.partial(_call_pending, finish))
 
 
-def _raise_interruption() -> bool:
-    """Raise what a signal handler has raised in a fork hook.
-
-    Returns:
-        True if this must be tried again later, because the application's own hooks are still running.
-    """
-    if _interruptions and _is_inside_fork():
-        return True
-    _fork_call.clear()
-    if _interruptions:
-        raise _interruptions.pop()
-    return False
-
-
 def _is_inside_fork() -> bool:
+    """Return whether the main thread is running another fork hook, called by the `os.fork()` in `_fork_call`."""
     frames = [frame for frame, _ in traceback.walk_stack(sys._getframe()) if frame.f_globals is not globals()]
     return any(frame in frames[1:] and frame.f_lasti == instruction for frame, instruction in _fork_call)

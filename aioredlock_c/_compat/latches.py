@@ -28,7 +28,7 @@ def caller_latch() -> Latch:
 
 
 class _HubLatch:
-    """The libraries' own primitives cannot be used for this: those of eventlet work only within one thread."""
+    """A latch that a greenlet waits on and any system thread may release, which eventlet's own do not allow."""
 
     def __init__(self, library: Library) -> None:
         self._doorbell = _Doorbell.of_this_thread(library)
@@ -72,7 +72,7 @@ class _Doorbell:
         return found
 
     def ring(self, latch: Latch) -> None:
-        """Have the listener release a latch, if a greenlet waits on it. Any thread."""
+        """Have the listener release a latch, if a greenlet waits on it. Any thread may call this."""
         if latch in self._waiting:
             self._rung.append(latch)
             with contextlib.suppress(OSError):  # the buffer is full, so the listener wakes anyway
@@ -85,16 +85,19 @@ class _Doorbell:
             return
         try:
             self._waiting.add(latch)
-            if not has_rung():
+            if not has_rung():  # `ring` ignores a latch that was released before the line above
                 if not self._listening:
                     self._library.spawn(functools.partial(self._listen, timeout))
                 latch.acquire(timeout=timeout)
         finally:
-            self.ring(latch)  # after a timeout or a kill, the listener may have nobody left to wait for
+            self.ring(
+                latch
+            )  # after a timeout or a kill, wake the listener so that it ends with the last waiter
             self._waiting.discard(latch)
 
     def _listen(self, timeout: float) -> None:
-        if self._listening:  # several waiters have spawned one
+        """Run as a greenlet of the hub, and release the rung latches for as long as any greenlet waits."""
+        if self._listening:  # several waiters have each spawned a listener
             return
         try:
             self._listening = True
@@ -103,11 +106,11 @@ class _Doorbell:
                     with contextlib.suppress(TimeoutError):
                         self._library.wait_readable(self._reader.fileno(), timeout)
                 if self._generation == _fork_generation():  # a child must not take its parent's bytes
-                    self._answer()
+                    self._release_rung()
         finally:
             self._listening = False
 
-    def _answer(self) -> None:
+    def _release_rung(self) -> None:
         with contextlib.suppress(BlockingIOError):
             self._reader.recv(65536)
         while self._rung:

@@ -42,7 +42,7 @@ def lazy_names(
         return sorted({*namespace, *modules, *submodules})
 
     def import_all() -> None:
-        """A child would wait forever for an import that another thread of its parent had begun."""
+        """Finish all imports before a fork. A child would wait forever for one that another thread had begun."""
         if threading.active_count() > 1:
             for name in modules.keys() - namespace.keys():
                 get_attribute(name)

@@ -20,7 +20,8 @@ IS_SUBINTERPRETER = _is_subinterpreter()
 _SHARES_ASYNCIO = sys.version_info < (3, 12) and isinstance(
     asyncio._get_running_loop, types.BuiltinFunctionType
 )
-# The C part creates its set of tasks in the interpreter whose exceptions it uses, and each has its own WeakSet class.
+# Whether futures raise another interpreter's CancelledError. If so, asyncio's set of tasks was created there too, and
+# is not an instance of this interpreter's WeakSet class.
 HAS_FOREIGN_FUTURES = _SHARES_ASYNCIO and not isinstance(vars(asyncio.tasks)["_all_tasks"], weakref.WeakSet)
 
 
@@ -34,10 +35,10 @@ def all_tasks() -> set[asyncio.Task[object]]:
 
 
 def claim_asyncio(name: str) -> None:
-    """Reserve locks on the application's event loops for this interpreter until it ends, if only one can have them.
+    """Reserve asyncio locks for this interpreter until it ends. This has an effect only before CPython 3.12.
 
     Raises:
-        RuntimeError: Another interpreter has reserved them.
+        RuntimeError: Another interpreter has reserved them. The message names the lock `name`.
     """
     if _SHARES_ASYNCIO and not _claim_asyncio():
         raise RuntimeError(
@@ -51,7 +52,7 @@ def call_before_mod_wsgi_frees_threads(callback: Callable[[], object]) -> None:
     """Call `callback` whenever a process that mod_wsgi is stopping has no request left in this subinterpreter.
 
     From version 6 on, mod_wsgi frees the state of all threads before the exit handlers run. Its event for the stop is
-    the last chance to end ours, but requests may still be running then.
+    the last chance to end the package's threads, but requests may still be running then.
     """
     host = sys.modules.get("mod_wsgi")
     if not IS_SUBINTERPRETER or host is None or getattr(host, "version", ()) < (6,):

@@ -77,7 +77,7 @@ def is_native_loop(loop: object) -> TypeGuard[ThreadLoop]:
 
 
 class SelectorWrapper(selectors.BaseSelector):
-    """The base of a selector that changes only how another one waits."""
+    """The base of a selector that wraps another selector and overrides only `select`."""
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         self._selector = selector

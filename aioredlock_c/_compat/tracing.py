@@ -37,8 +37,8 @@ def without_tracing(method: object) -> object:
 
 
 def _author_of(wrapper: object) -> str:
-    """Return the package whose code a proxy of wrapt calls, or ""."""
+    """Return the package that defines the wrapper function of a wrapt proxy, or "" if that is unknown."""
     if type(wrapper) is functools.partial and type(wrapper.func) is MethodType:
-        # Elastic APM. The class counts, because an application's own instrumentation inherits this method.
+        # This is Elastic APM's form. Use the object's class, because an application's subclass inherits the method.
         return type(wrapper.func.__self__).__module__.partition(".")[0]
     return package_of(wrapper) if type(wrapper) is FunctionType else ""

@@ -16,7 +16,7 @@ MIN_PRUNE_SIZE = 8  # entries
 
 
 class WeakKeys(Generic[K, V]):
-    """A value for each key, until the key is collected. Any thread."""
+    """A mapping whose entries disappear when their key is collected. Any thread may use it."""
 
     def __init__(self) -> None:
         self._entries: dict[weakref.ref[K], V] = {}
@@ -35,7 +35,7 @@ class WeakKeys(Generic[K, V]):
 
 
 class WeakValues(Generic[K, V]):
-    """A value for each key, until the value is collected. Dead entries are removed whenever the size has doubled."""
+    """A mapping that refers to its values weakly. Dead entries are removed whenever the size has doubled."""
 
     def __init__(self) -> None:
         self._entries: dict[K, weakref.ref[V]] = {}
