@@ -11,8 +11,12 @@ from types import FunctionType, MethodType
 
 from .._compat.tracing import package_of, without_tracing
 from .._state import PerPool
-from .redis_py import COMMAND_METHODS, LIBRARIES, execute_methods, pool_or_client
+from .redis_py import LIBRARIES, pool_or_client
 from .types import Client
+
+# The methods through which a script of redis-py's lock passes. A subclass can rewrite keys in any of them.
+LOW_LEVEL_EXECUTE = "_execute_command"
+COMMAND_METHODS = ("evalsha", "execute_command", LOW_LEVEL_EXECUTE)
 
 _PASS_KEYS_UNCHANGED = frozenset({*LIBRARIES, "fakeredis"})
 
@@ -63,6 +67,19 @@ def verbatim_executor(client: Client) -> Callable[..., object]:
         f"Cannot send a lock command through {type(client).__name__} without rewriting its key twice. "
         "Override execute_command in a subclass instead of replacing it in the library's class."
     )
+
+
+def execute_methods(client_class: type) -> list[Callable[..., object]]:
+    """List the implementations that send a command, the one to prefer for bypassing overrides first.
+
+    The synchronous client's `execute_command` only calls `_execute_command`, which may be overridden too. In cluster
+    clients that name has another signature.
+    """
+    is_cluster = hasattr(client_class, "keyslot")
+    names = ["execute_command"] if is_cluster else ["_execute_command", "execute_command"]
+    # The libraries' other base classes only declare an empty method.
+    bases = [base for base in client_class.__mro__ if base.__module__.endswith((".client", ".cluster"))]
+    return [vars(base)[name] for name in names for base in bases if name in vars(base)]
 
 
 def is_library_code(method: object) -> bool:

@@ -13,8 +13,8 @@ import types
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .._clients.overrides import is_library_code
-from .._clients.redis_py import COMMAND_METHODS, LIBRARIES, LOW_LEVEL_EXECUTE
+from .._clients.overrides import COMMAND_METHODS, LOW_LEVEL_EXECUTE, is_library_code
+from .._clients.redis_py import LIBRARIES
 from .._clients.types import Client
 from .._transport.detect import is_blocking
 from .queries import key_request

@@ -11,7 +11,7 @@ import redis
 from support.client_kinds import close, kinds
 from support.waiting import aeventually, iterations
 
-from aioredlock_c._clients import redis_py
+from aioredlock_c._clients import connections, overrides, redis_py, retries
 from aioredlock_c._compat.event_loop import unread_data
 from aioredlock_c._transport.direct import DirectRoute
 
@@ -43,22 +43,22 @@ def test_socket_and_parser(run, any_server, kind):
         client = kind.client_class(host=any_server.host, port=any_server.port)
         route = DirectRoute(client.connection_pool)
         connection = route.make_connection()
-        assert type(redis_py.error_parser(connection)("NOSCRIPT no")).__name__ == "NoScriptError"
+        assert type(connections.error_parser(connection)("NOSCRIPT no")).__name__ == "NoScriptError"
         if kind.is_sync:
             connection.connect()
-            with redis_py.detach_socket(connection) as sock:
+            with connections.detach_socket(connection) as sock:
                 connection.disconnect()
                 sock.sendall(b"PING\r\n")
                 assert sock.recv(100) == b"+PONG\r\n"
         else:
             await connection.connect()
-            reader, writer = redis_py.streams_of(connection)
+            reader, writer = connections.streams_of(connection)
             assert connection.arl_handshake.streams == [(reader, writer)]
-            assert not redis_py.parser_has_data(connection)
+            assert not connections.parser_has_data(connection)
             writer.write(b"PING\r\n" * 2)
             await aeventually(lambda: unread_data(reader) == b"+PONG\r\n" * 2)
             await connection.read_response()
-            assert unread_data(reader) or redis_py.parser_has_data(connection)
+            assert unread_data(reader) or connections.parser_has_data(connection)
             await connection.disconnect()
         await close(client)
 
@@ -79,7 +79,7 @@ def test_retry_policy(library):
     """_retries, _backoff, _base and _cap."""
     module = pytest.importorskip(library)
     retry = module.retry.Retry(module.backoff.FullJitterBackoff(cap=3, base=1), 2)
-    assert (redis_py.retry_count(retry), redis_py.retry_budget(retry)) == (2, 5)
+    assert (retries.retry_count(retry), retries.retry_budget(retry)) == (2, 5)
     connection, failures = DirectRoute(module.ConnectionPool(retry=retry)).make_connection(), []
 
     def fail():
@@ -97,7 +97,7 @@ def test_force_master_ip():
 
 
 def test_execute_command(any_server):
-    for method in redis_py.execute_methods(redis.Redis):
+    for method in overrides.execute_methods(redis.Redis):
         assert method(any_server.admin(), "ECHO", "text") == "text"
 
 
@@ -123,7 +123,7 @@ def test_connections_share_one_subclass_and_have_no_patched_methods(kind, any_se
 
 def test_the_cache_does_not_keep_a_connection_class_alive():
     reference = weakref.ref(
-        redis_py.connection_subclass(type("Custom", (redis.Connection,), {})).__bases__[1]
+        connections.connection_subclass(type("Custom", (redis.Connection,), {})).__bases__[1]
     )
     gc.collect()
     assert reference() is None
