@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import codecs
+import functools
 import importlib
 import weakref
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from .._log import log
 from .errors import CLOSED
 
 LIBRARIES = frozenset({"redis", "valkey", "aioredis"})
@@ -126,3 +129,28 @@ def address_source(pool: Pool) -> object:
     """Return the helper from which a synchronous Sentinel connection gets its address, or else the pool."""
     source = pool.connection_kwargs.get("connection_pool", pool)
     return pool if source is weakref.proxy(pool) else source
+
+
+# ---- encodings ----
+
+
+def encoding_of(client_or_pool: object) -> str:
+    """Return the canonical name of the encoding in which a client writes keys."""
+    return codecs.lookup(str(settings_of(client_or_pool).get("encoding", "utf-8"))).name
+
+
+def encoded(encoding: str, name: str) -> bytes:
+    """Encode a lock's name as its client would."""
+    key = name.encode(encoding, "surrogateescape")
+    if key != name.encode("utf-8", "surrogateescape"):
+        _warn_of_encoding(encoding)
+    return key
+
+
+@functools.cache
+def _warn_of_encoding(encoding: str) -> None:
+    log.warning(
+        "lock names are encoded in %s, like your client's other keys. Processes with aioredlock_c 0.1 use UTF-8, "
+        "so they can hold a lock with a non-ASCII name at the same time: stop those processes",
+        encoding,
+    )

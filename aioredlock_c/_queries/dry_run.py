@@ -13,10 +13,10 @@ import types
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from .._clients.kinds import is_blocking
 from .._clients.overrides import COMMAND_METHODS, LOW_LEVEL_EXECUTE, is_library_code
 from .._clients.redis_py import LIBRARIES
 from .._clients.types import Client
-from .._transport.detect import is_blocking
 from .queries import key_request
 
 _KEY_POSITION = 3  # EVALSHA, digest, number of keys, key

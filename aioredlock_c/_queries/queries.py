@@ -17,15 +17,17 @@ from .._clients.addresses import Address
 from .._clients.blocking import awaited
 from .._clients.cluster import routable
 from .._clients.errors import NO_REPLY, failed_to_connect, is_outage, names_of
+from .._clients.kinds import is_blocking, is_cluster
 from .._clients.overrides import verbatim_executor
 from .._clients.redact import hidden
+from .._clients.redis_py import encoding_of
 from .._clients.types import Client, awaitable_reply
 from .._compat.cpython import raised_by_signal_handler
 from .._compat.event_loop import timeout
 from .._compat.threads import in_thread
 from .._keys import fence_key
 from .._transport.cluster import address_of
-from .._transport.detect import effective_client, encoding_of, is_blocking, is_cluster, may_rewrite_keys
+from .._transport.detect import effective_client, may_rewrite_keys
 from .._transport.relay import Relay
 from .limiter import task_limiter, thread_limiter
 

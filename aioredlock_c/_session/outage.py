@@ -32,8 +32,8 @@ _SCRIPT_ADVICE = (
 )
 _CLUSTER_ADVICE = " (this server is part of a cluster: use a RedisCluster client)"
 
-# A server has answered lock commands of these clients, so their errors are not configuration mistakes.
-_proven_clients: PerPool[bool] = PerPool()
+# Pools and cluster clients whose lock connection has served a lock. Their later errors are not configuration mistakes.
+_served_clients: PerPool[bool] = PerPool()
 
 
 class Outage:
@@ -58,7 +58,7 @@ class Outage:
         """Record a failed connection attempt, and return the backoff in seconds."""
         session, route = self._session, self._route
         self._record(error, "could not connect to the lock server", started_at)
-        has_worked = bool(_proven_clients.get(route.client_of(session.pool())))
+        has_worked = bool(_served_clients.get(route.client_of(session.pool())))
         self._is_permanent = is_permanent(error, has_worked)
         session._unreachable(permanent=self._is_permanent, elapsed=clock.monotonic() - started_at)
         route.has_failed(session)
@@ -115,7 +115,7 @@ class Outage:
         self.error = None  # a later outage must not raise this one's error
         client = self._route.client_of(self._session.pool())
         if client is not None:
-            _proven_clients.set(client, True)
+            _served_clients.set(client, True)
 
     def error_of(self, subject: str, cause: Cause, refusal: str | Exception | None) -> Exception:
         """Return the exception for a failed lock operation, from the client's own library.

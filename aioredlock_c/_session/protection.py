@@ -10,13 +10,14 @@ from typing import SupportsIndex
 
 from .. import _arguments
 from .._arguments import Seconds
+from .._clients.kinds import is_blocking, uses_fakeredis
 from .._clients.redis_py import pool_or_client
 from .._clients.types import Client
 from .._compat import clock
 from .._compat.weak import WeakKeys
 from .._core import _sessions
 from .._log import log
-from .._transport.detect import effective_client, has_test_double, is_blocking, pools_of, uses_fakeredis
+from .._transport.detect import effective_client, has_test_double, pools_of
 from .._transport.relay import Relay
 
 MAX_REPLICAS = 1000
