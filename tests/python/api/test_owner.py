@@ -17,7 +17,6 @@ from support.servers import Server, free_port
 
 from aioredlock_c import Lock, Redisson, Relay, label_locks, owner
 from aioredlock_c.__main__ import main as command
-from aioredlock_c._queries import queries
 
 
 @pytest.mark.parametrize("kind", [Lock, Redisson])
@@ -86,7 +85,7 @@ def test_a_silent_server_is_not_asked_for_long_again(run: Run, monkeypatch: pyte
             await Lock(Relay(execute), "no1").locked()
         assert len(asked) == 2
 
-    monkeypatch.setattr(queries, "RETRY_TIMEOUT", 0.01)
+    monkeypatch.setattr("aioredlock_c._queries.request.RETRY_TIMEOUT", 0.01)
     run(main)
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from aioredlock_c._queries import queries
+from aioredlock_c._queries.request import RETRY_TIMEOUT
 from aioredlock_c._transport.detect import pool_for, route_of
 
 PAGE = " ".join((Path(__file__).parents[3] / "docs/outages.rst").read_text(encoding="utf-8").split())
@@ -73,4 +74,4 @@ def test_the_connect_timeout_follows_socket_timeout_only_before_redis_py_8(modul
 
 def test_the_limits_of_commands_that_use_the_pool():
     assert f"the first attempt is limited to {queries.QUERY_TIMEOUT:g} seconds" in PAGE
-    assert f"the second to {queries.RETRY_TIMEOUT:g} second" in PAGE
+    assert f"the second to {RETRY_TIMEOUT:g} second" in PAGE
