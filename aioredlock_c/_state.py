@@ -1,6 +1,6 @@
-"""The two containers for state that belongs to the application's objects, which the package must not modify.
+"""Containers for state per connection pool and per event loop. The package must not store it on those objects.
 
-Neither takes a mutex, so finalizers may use them.
+Neither container takes a mutex, so finalizers may use them.
 """
 
 from __future__ import annotations
@@ -37,11 +37,12 @@ class PerPool(Generic[T]):
         self._entries[id(pool)] = self._new_entry(pool, value)
 
     def setdefault(self, pool: object, value: T) -> T:
-        """Return the pool's value, which becomes `value` if it has none. Concurrent callers get the same."""
+        """Return the pool's value, which becomes `value` if it has none. Concurrent callers get the same object."""
         reference, found = self._entries.setdefault(id(pool), self._new_entry(pool, value))
         if reference() is pool:
             return found
-        self.set(pool, value)  # the collector clears some references without calling their callbacks
+        # The entry is that of a collected pool with the same id(). The collector does not always call the callback.
+        self.set(pool, value)
         return value
 
     def _new_entry(self, pool: object, value: T) -> tuple[weakref.ref[object], T]:
@@ -51,7 +52,8 @@ class PerPool(Generic[T]):
 class PerLoop(Generic[T]):
     """The objects that an event loop's callers share for a pool, for as long as anything refers to them.
 
-    A forked child gets new ones. While an object lives, it or its users must keep the loop and the pool alive.
+    A forked child gets new ones. The loop and the pool are identified by id(), so an object or its users must keep
+    both alive.
     """
 
     def __init__(self) -> None:

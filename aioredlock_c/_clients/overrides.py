@@ -19,13 +19,12 @@ LOW_LEVEL_EXECUTE = "_execute_command"
 COMMAND_METHODS = ("evalsha", "execute_command", LOW_LEVEL_EXECUTE)
 
 _PASS_KEYS_UNCHANGED = frozenset({*LIBRARIES, "fakeredis"})
-
 _NOT_THE_APPLICATION = LIBRARIES | sys.stdlib_module_names
 
-# By id(). Every query checks its client, so the usual result is cached.
+# The functions that `is_library_code` has accepted, by id(). This cache exists because every query checks its client.
 _library_functions: dict[int, FunctionType] = {}
 
-# The members of a library's class when it last had no patch. Examining them took a sixth of a new client's first lock.
+# The members of a library's class when it last had no patch. Examining them again would slow down every new client.
 _unpatched_members: dict[type, tuple[object, ...]] = {}
 
 # Pools with a client that has rewritten a key. All clients of a pool share one session.
@@ -107,13 +106,12 @@ def is_customized(target: object) -> bool:
 
 def patched_methods(target: object) -> set[str]:
     """Return the names of the methods that attributes of an instance replace, apart from the wrapper of `reauth`."""
-    names = tuple(getattr(target, "__dict__", ()))
-    return {name for name in names if inspect.isroutine(getattr(type(target), name, None))} - {
-        "re_auth_callback"
-    }
+    names = set(getattr(target, "__dict__", ())) - {"re_auth_callback"}
+    return {name for name in names if inspect.isroutine(getattr(type(target), name, None))}
 
 
 def _is_patched(cls: type) -> bool:
+    """Tell whether the application has replaced or added a method in a library's class."""
     members, known = tuple(vars(cls).values()), _unpatched_members.get(cls, ())
     if len(members) == len(known) and all(map(operator.is_, members, known)):
         return False

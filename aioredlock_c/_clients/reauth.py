@@ -82,5 +82,6 @@ def _call_method(owner: type, pool: _TokenReceiver, token: Token) -> object:
 
 def _notify_sessions(pool: _TokenReceiver, token: Token) -> None:
     provider = pool.connection_kwargs.get("credential_provider")
-    for session in _sessions() if provider is not None else ():
-        session.route.reauthenticate(session, provider, (token.try_get("oid"), token.get_value()))
+    if provider is not None:
+        for session in _sessions():
+            session.route.reauthenticate(session, provider, (token.try_get("oid"), token.get_value()))

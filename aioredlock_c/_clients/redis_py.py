@@ -1,4 +1,4 @@
-"""Read the settings of the clients and pools of redis-py and its forks, valkey-py and aioredis."""
+"""Read the classes and settings of the clients and pools of redis-py and its forks, valkey-py and aioredis."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ from .._log import log
 from .errors import CLOSED
 
 LIBRARIES = frozenset({"redis", "valkey", "aioredis"})
-
-# ---- libraries ----
 
 
 class Errors(Protocol):
@@ -48,8 +46,6 @@ def errors_of(cls: object) -> Errors:
     return importlib.import_module(f"{library_of(cls) or 'redis'}.exceptions")
 
 
-# ---- clients and pools ----
-
 # The option of `execute_command` with which the libraries fetch binary replies, as for DUMP.
 RAW_REPLY: Mapping[str, object] = {"NEVER_DECODE": True}
 
@@ -74,9 +70,8 @@ def settings_of(client: object) -> Mapping[str, object]:
 def max_connections(client: object) -> int | None:
     """Return the size of the client's pool (per node on a cluster), if it is known."""
     client = getattr(getattr(client, "execute_command", None), "__self__", client)  # a relay's real client
-    size = getattr(pool_or_client(client), "max_connections", None) or settings_of(client).get(
-        "max_connections"
-    )
+    size = getattr(pool_or_client(client), "max_connections", None)
+    size = size or settings_of(client).get("max_connections")
     return size if isinstance(size, int) else None
 
 
@@ -129,9 +124,6 @@ def address_source(pool: Pool) -> object:
     """Return the helper from which a synchronous Sentinel connection gets its address, or else the pool."""
     source = pool.connection_kwargs.get("connection_pool", pool)
     return pool if source is weakref.proxy(pool) else source
-
-
-# ---- encodings ----
 
 
 def encoding_of(client_or_pool: object) -> str:

@@ -51,10 +51,10 @@ def retry_budget(retry: object) -> float:
             total += min(backoff._cap, delay)
             delay *= factor
         return total
-    return max(_sample(backoff, retries) for _ in range(BACKOFF_SAMPLES))
+    return max(_total_delay(backoff, retries) for _ in range(BACKOFF_SAMPLES))
 
 
-def _sample(backoff: _Backoff, retries: int) -> float:
+def _total_delay(backoff: _Backoff, retries: int) -> float:
     """Add up the delays of a copy: a backoff may have state, and the client may be using it."""
     try:
         backoff = copy.deepcopy(backoff)

@@ -29,7 +29,7 @@ class _TwinClass:
 
 
 class DryRun:
-    """One attempt. Call `start`, await its result if it is awaitable, and pass the reply or error class to `key`."""
+    """One dry run. Call `start`, await its result if needed, and pass the reply or error class to `key`."""
 
     def __init__(self, client: Client, name: str | bytes) -> None:
         self.client, self._name = client, name
@@ -40,9 +40,9 @@ class DryRun:
         self._twin_class = _TwinClass(None)
 
     def start(self) -> object:
-        """Pass the command to the overrides. After any error, the server can still be asked."""
+        """Pass the command to the overrides, if a twin can run them. If this raises, the server can still be asked."""
         client, base = self.client, _library_class(type(self.client))
-        # A patch of the instance or of the library's class would be above or below the recorder's reach.
+        # The recorder sees only a subclass's overrides. It would miss a patch of the instance or the library's class.
         if base is not None and vars(client).keys().isdisjoint(COMMAND_METHODS):
             beneath = getattr(base, "execute_command", None), getattr(client, LOW_LEVEL_EXECUTE, None)
             if all(method is None or is_library_code(method) for method in beneath):
@@ -53,28 +53,34 @@ class DryRun:
     def key(self, outcome: object) -> str | bytes | None:
         """Return the key that reached the library, or None if the server has to be asked."""
         if isinstance(self.recorded, (str, bytes)):
-            # A prefix that is chosen on first use must be chosen by the client itself, which keeps it.
+            # An override that has set an attribute may have chosen its prefix just now, and only the twin has stored
+            # it. The real client must make that choice, so a rewritten key is not trusted.
             own = vars(self.client)
             has_assigned = any(own.get(name) is not new for name, new in tuple(self.attributes.items()))
             return None if has_assigned and self.recorded != self._name else self.recorded
-        if getattr(outcome, "__name__", "") == "NoScriptError" or (
-            isinstance(outcome, (str, bytes)) and outcome
-        ):
-            self._twin_class.cls = None  # the server has replied, so an override does not call super()
+        is_script_missing = getattr(outcome, "__name__", "") == "NoScriptError"
+        if is_script_missing or (isinstance(outcome, (str, bytes)) and outcome):
+            # The command has reached the server, so an override bypasses super(). Do not try this class again.
+            self._twin_class.cls = None
         return None
 
 
 def _library_class(cls: type) -> type | None:
+    """Return the library's base class that sends commands, or None if a twin class must not derive from `cls`."""
     for base in cls.__mro__:
         if base.__module__.partition(".")[0] in LIBRARIES and "execute_command" in vars(base):
             return base
-        if "__init_subclass__" in vars(base):  # it would take our class for one of the application's
+        if "__init_subclass__" in vars(
+            base
+        ):  # this hook might register the twin as a class of the application
             return None
     return None
 
 
 @functools.lru_cache(maxsize=64)
 def _twin_class(client_class: type, library_class: type) -> _TwinClass:
+    """Create the class whose instances are twins. Its constructor takes the `DryRun`."""
+
     class Recorder(library_class):  # type: ignore[misc]
         def execute_command(self, *command: object, **options: object) -> object:
             run: DryRun = self._arl_run

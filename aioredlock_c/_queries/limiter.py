@@ -23,19 +23,19 @@ ASSUMED_POOL_SIZE = 32  # behind a Relay, for example
 
 
 class _Limiter:
-    """Shares an outage with the queued calls, which would otherwise wait for one timeout after another."""
+    """When a call finds the server unreachable, the queued calls fail too, instead of timing out one after another."""
 
     def __init__(self, client: object) -> None:
         share = int((max_connections(client) or ASSUMED_POOL_SIZE) * POOL_SHARE)
         self._size = max(1, min(share, MAX_CONCURRENT_QUERIES))
-        # The error of the latest call, if it could not reach the server.
-        self._outage: Exception | None = None
+        self._outage: Exception | None = None  # the latest call's error, if it could not reach the server
 
     def _record_failure(self, error: Exception) -> None:
         # A copy, because the traceback would keep the pool alive.
         self._outage = with_message(error, str(error)) if is_outage(error) else None
 
     def _raise_new_outage(self, earlier: Exception | None) -> None:
+        """Raise if another call has met an outage while this one was queued. `earlier` is `_outage` before that."""
         outage = self._outage
         if outage is not None and outage is not earlier:
             raise with_message(outage, str(outage))

@@ -1,9 +1,8 @@
-"""Single commands about a lock that the application's client sends over its own pool."""
+"""The queries about a lock that the application's client sends over its own pool, and the form that each takes."""
 
 from __future__ import annotations
 
 import functools
-import hashlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
@@ -17,6 +16,7 @@ from .._transport.detect import effective_client, may_rewrite_keys
 from .._transport.relay import Relay
 from .limiter import task_limiter, thread_limiter
 from .request import Argument, CommandRequest, ScriptRequest, VerbatimRequest, encode_binary
+from .request import Script as Script
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -49,7 +49,7 @@ FENCE_SCRIPT = "local lock_key, fence_key, uuid = KEYS[1], KEYS[2], ARGV[1]\n" +
 
 # Answers all queries of a client that may rewrite keys. Such a client may rewrite only the commands of redis-py's lock,
 # so this is sent like them: by EVALSHA with one key. Strings are percent-encoded to survive decode_responses.
-_REWRITTEN = f"""\
+_REWRITTEN = Script(f"""\
 local key, operation = KEYS[1], ARGV[1]
 
 local function escape(text)
@@ -66,33 +66,17 @@ if operation == 'GET' then return escape(redis.call('GET', key)) end
 if operation == 'PTTL' then return redis.call('PTTL', key) end
 if operation == 'FENCE' then return fence(ARGV[2], ARGV[3], ARGV[4]) end
 -- Any other operation only loads the script.
-"""
-_REWRITTEN_SHA = hashlib.sha1(_REWRITTEN.encode(), usedforsecurity=False).hexdigest()
+""")
 
 
 @dataclass(slots=True)
 class Query(Generic[T_co]):
-    """A request about one lock, for `send` or `send_sync`.
+    """A request about one lock, for `send` or `send_sync`."""
 
-    Attributes:
-        name: the lock's name, before the client rewrites it.
-        command: the command for a client that leaves keys unchanged.
-        operation: the arguments of the `_REWRITTEN` script, for any other client.
-        parse: converts the reply, in which a string is always `bytes`.
-    """
-
-    name: Argument
-    command: Sequence[Argument]
-    operation: Sequence[Argument]
-    parse: Callable[[object], T_co]
-
-
-class Script:
-    """A Lua script for `run_script`. It must tolerate being executed twice, or long after its caller has given up."""
-
-    def __init__(self, text: str) -> None:
-        self.text = text
-        self.sha = hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
+    name: Argument  # the lock's name, before the client rewrites it
+    command: Sequence[Argument]  # for a client that leaves keys unchanged
+    operation: Sequence[Argument]  # the arguments of the `_REWRITTEN` script, for any other client
+    parse: Callable[[object], T_co]  # converts the reply, in which a string is always `bytes`
 
 
 KEY_TTL = Script("return {redis.call('PTTL', KEYS[1])}")
@@ -120,17 +104,13 @@ def written_key(name: Argument) -> Query[bytes]:
 
 def key_request(client: Client, name: Argument) -> tuple[object, ...]:
     """Return the arguments of `evalsha` with which `written_key` is sent."""
-    return _REWRITTEN_SHA, 1, encode_binary(client, name), "KEY"
+    return _REWRITTEN.sha, 1, encode_binary(client, name), "KEY"
 
 
 def fencing_token(name: Argument, server_key: str, uuid: str, cluster: bool) -> Query[int | None]:
     """Request a new fencing token. The result is None if the key does not hold `uuid`.
 
-    Args:
-        name: the lock's name.
-        server_key: the key that was acquired: the name, or the result of `resolve_key`.
-        uuid: the holder's token.
-        cluster: whether the key is on a cluster.
+    `server_key` is the key that was acquired: the lock's name, or the result of `resolve_key`.
     """
     arguments = server_key, fence_key(server_key, cluster), uuid
     return Query(name, ("EVAL", FENCE_SCRIPT, "2", *arguments), ("FENCE", *arguments), _token)
@@ -144,10 +124,8 @@ def can_send_sync(client: object) -> bool:
 async def send(client: Client, query: Query[T], limit: float = QUERY_TIMEOUT) -> T:
     """Send a query through any client, and repeat it once if the connection was dead.
 
-    `limit` is the timeout in seconds of the first attempt. It starts when the query gets its turn in the pool.
-
-    Raises:
-        Exception: the client's own errors, without credentials.
+    `limit` is the timeout in seconds of the first attempt. It starts when the query gets its turn in the pool. The
+    client's own errors are raised, without credentials.
     """
     request = _request_for(effective_client(client), query)
     limiter = task_limiter(request.client, request.node)
@@ -173,9 +151,7 @@ async def run_script(
     """
     client = effective_client(client)
     node = address_of(client, keys[0]) if is_cluster(client) else None
-    request = VerbatimRequest(
-        client, script.text, script.sha, (str(len(keys)), *keys, *arguments), _texts, node
-    )
+    request = VerbatimRequest(client, script, (str(len(keys)), *keys, *arguments), _texts, node)
     return await task_limiter(client, node).run(functools.partial(request.send, limit))
 
 
@@ -203,7 +179,7 @@ def _request_for(client: Client, query: Query[T]) -> CommandRequest[T]:
 
 
 def _script_request(client: Client, query: Query[T]) -> ScriptRequest[T]:
-    return ScriptRequest(client, _REWRITTEN, _REWRITTEN_SHA, (query.name, *query.operation), query.parse)
+    return ScriptRequest(client, _REWRITTEN, (query.name, *query.operation), query.parse)
 
 
 def _string(reply: object) -> bytes:

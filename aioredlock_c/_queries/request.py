@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import hashlib
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Generic, TypeVar
@@ -28,6 +29,14 @@ T = TypeVar("T")
 Argument = str | bytes
 
 RETRY_TIMEOUT = 1.0  # seconds for the second attempt, which only serves to replace a dead connection
+
+
+class Script:
+    """A Lua script. It must tolerate being executed twice, or long after its caller has given up."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self.sha = hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest()
 
 
 class CommandRequest(Generic[T]):
@@ -109,16 +118,16 @@ class ScriptRequest(CommandRequest[T]):
     """
 
     def __init__(
-        self, client: Client, text: str, sha: str, arguments: Sequence[Argument], parse: Callable[[object], T]
+        self, client: Client, script: Script, arguments: Sequence[Argument], parse: Callable[[object], T]
     ) -> None:
         super().__init__(client, arguments, parse)
-        self._text, self._sha = text, sha
+        self._script = script
 
     def _call(self) -> object:
-        evalsha = getattr(self.client, "evalsha", None) or functools.partial(
-            self.client.execute_command, "EVALSHA"
-        )
-        return evalsha(self._sha, 1, *self._arguments)
+        # The override that rewrites keys may be in `evalsha`. A relay has only `execute_command`.
+        by_name = functools.partial(self.client.execute_command, "EVALSHA")
+        evalsha = getattr(self.client, "evalsha", None) or by_name
+        return evalsha(self._script.sha, 1, *self._arguments)
 
     def _execute_sync(self) -> object:
         with _suppress_error("NoScriptError"):
@@ -145,7 +154,7 @@ class ScriptRequest(CommandRequest[T]):
 
     def _script_loaders(self) -> list[Callable[[], object]]:
         """Return two ways to load the script, in the order to try them. EVAL needs no SCRIPT LOAD permission."""
-        run = functools.partial(self.client.execute_command, "EVAL", self._text)
+        run = functools.partial(self.client.execute_command, "EVAL", self._script.text)
         with_key = functools.partial(run, 1, self._arguments[0], "LOAD")
         if is_cluster(self.client):  # the key leads to the wrong node if the client does not rewrite EVAL
             return [with_key, functools.partial(run, 0, "LOAD", target_nodes="primaries")]
@@ -158,14 +167,13 @@ class VerbatimRequest(CommandRequest[T]):
     def __init__(
         self,
         client: Client,
-        text: str,
-        sha: str,
+        script: Script,
         arguments: Sequence[str],
         parse: Callable[[object], T],
         node: Address | None,
     ) -> None:
         super().__init__(client, arguments, parse, node)
-        self._text, self._sha = text, sha
+        self._script = script
 
     def _evaluate(self, *script: str) -> object:
         command = (*script, *self._arguments)
@@ -173,14 +181,14 @@ class VerbatimRequest(CommandRequest[T]):
 
     def _execute_sync(self) -> object:
         with _suppress_error("NoScriptError"):
-            return self._evaluate("EVALSHA", self._sha)
-        return self._evaluate("EVAL", self._text)
+            return self._evaluate("EVALSHA", self._script.sha)
+        return self._evaluate("EVAL", self._script.text)
 
     async def _execute(self) -> object:
         if not isinstance(self.client, Relay):  # a relay's exception for NOSCRIPT is unknown
             with _suppress_error("NoScriptError"):
-                return await awaitable_reply(self._evaluate("EVALSHA", self._sha))
-        return await awaitable_reply(self._evaluate("EVAL", self._text))
+                return await awaitable_reply(self._evaluate("EVALSHA", self._script.sha))
+        return await awaitable_reply(self._evaluate("EVAL", self._script.text))
 
 
 def encode_binary(client: Client, value: Argument) -> Argument:

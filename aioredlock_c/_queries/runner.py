@@ -1,4 +1,4 @@
-"""The one difference between the asyncio and the synchronous form of a method: how it waits."""
+"""The interface through which one coroutine serves both the asyncio and the synchronous form of a method."""
 
 from __future__ import annotations
 

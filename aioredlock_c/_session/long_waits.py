@@ -14,7 +14,7 @@ SessionT = TypeVar("SessionT")
 
 
 def log_key_without_ttl(name: str) -> None:
-    """Log that a caller is waiting behind such a key."""
+    """Log that a caller is waiting for a key that never expires."""
     log.warning(
         "lock %r is waiting for a key that has no TTL, so the wait may never end. If the key is your application's "
         "data, give the lock a name of its own, such as %r. Otherwise a lock without a timeout has it",
@@ -24,7 +24,7 @@ def log_key_without_ttl(name: str) -> None:
 
 
 class LongWaits:
-    """Logs each such key of a session once."""
+    """Checks the keys that a session's callers have long been waiting for, and logs each key without a TTL once."""
 
     def __init__(self) -> None:
         self._known: set[str] = set()  # keys that were logged, or are being checked
@@ -43,6 +43,6 @@ class LongWaits:
 async def _has_no_ttl(hold: CoreHold[Client, SessionT]) -> bool:
     try:
         return await server_key_ttl(hold.redis, hold.server_key) == PTTL_NO_EXPIRY
-    except Exception as error:  # the wait itself reports what concerns the caller
+    except Exception as error:  # if the error also affects the lock, the wait raises it
         log.debug("lock %r: the TTL of its key is unknown: %s", hold.key, printable(error))
         return False

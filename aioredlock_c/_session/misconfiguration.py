@@ -23,7 +23,7 @@ from .._transport.resp import Link, pipeline
 from .protection import Protection
 from .term_key import CANDIDATE_BATCHES
 
-# Returns the values of the client that connected before, and the number of replicas that are online.
+# Stores our arguments of protect_locks(). Returns those of the previous client, and the number of replicas online.
 EXCHANGE_SETTINGS = """\
 local key, mine = KEYS[1], ARGV[1]
 local stored = redis.pcall('GET', key)
@@ -33,7 +33,7 @@ local _, online = string.gsub(redis.call('INFO', 'replication'), 'state=online',
 return {theirs or mine, online}
 """
 
-_warned: PerPool[set[str]] = PerPool()  # the messages
+_warned: PerPool[set[str]] = PerPool()  # the messages that have been logged
 
 
 def _warn_once(client: object, message: str, *arguments: object) -> None:
@@ -69,8 +69,7 @@ async def compare_settings(
 ) -> None:
     """Warn if a protected connection's values are too low for its server, or differ from those of other clients.
 
-    Raises:
-        Exception: The client library's error, if the connection fails.
+    This raises the client library's error if the connection fails.
     """
     if link.term_key == LEGACY_TERM_KEY:
         _warn_once(

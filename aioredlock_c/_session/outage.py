@@ -37,22 +37,19 @@ _served_clients: PerPool[bool] = PerPool()
 
 
 class Outage:
-    """The failures between one session and its server. Times are those of `clock.monotonic()`.
-
-    Attributes:
-        error: The latest failure of the current outage.
-    """
+    """The failures between one session and its server. Times are those of `clock.monotonic()`."""
 
     def __init__(self, session: CoreSession, route: Route) -> None:
         self._session = session
         self._route = route
-        self.error: Exception | None = None
-        self._is_permanent = False  # the latest failure to connect
+        self.error: Exception | None = None  # the latest failure of the current outage
+        self._is_permanent = False  # whether the latest failure to connect was a configuration error
         self._failures = 0
         self._started_at = 0.0
         self._error_reply_at = 0.0
         self._logged = False
-        self._unproven_since: float | None = None  # set until the connection has served a lock command
+        # When the attempt for the current connection started. None once that has served a lock command.
+        self._unproven_since: float | None = None
 
     def attempt_failed(self, error: Exception, started_at: float) -> float:
         """Record a failed connection attempt, and return the backoff in seconds."""
@@ -76,6 +73,7 @@ class Outage:
         self._record(error, "the server is rejecting lock commands", now, reply)
 
     def _record(self, error: Exception, summary: str, started_at: float, reply: object = None) -> None:
+        """Count a failure, and log the outage once if it has lasted long enough."""
         self.error = error
         if not self._failures:
             self._started_at = started_at
@@ -117,32 +115,32 @@ class Outage:
         if client is not None:
             _served_clients.set(client, True)
 
-    def error_of(self, subject: str, cause: Cause, refusal: str | Exception | None) -> Exception:
+    def error_of(self, subject: str, cause: Cause, reply: str | Exception | None) -> Exception:
         """Return the exception for a failed lock operation, from the client's own library.
 
         Args:
-            subject: What the message begins with, such as "lock 'name'".
+            subject: The beginning of the message, such as "lock 'name'".
             cause: Why the engine ended the operation.
-            refusal: The server's error reply, or the exception of a relay's client.
+            reply: The server's error reply, or the exception of a relay's client.
 
         Returns:
             A new exception with a complete message, except that a relay's exception is returned as it is. That object
             belongs to the application and may reach several waiters: do not modify it.
         """
-        if isinstance(refusal, Exception):
-            return refusal
-        return with_cause(self._new_error(subject, cause, refusal), self.refined(cause))
+        if isinstance(reply, Exception):
+            return reply
+        return with_cause(self._new_error(subject, cause, reply), self.refined(cause))
 
     def refined(self, cause: Cause) -> Cause:
-        """Distinguish a server that no waiting will make reachable, as after a wrong password."""
+        """Replace "unreachable" by "misconfigured" if the failure is permanent, as with a wrong password."""
         return "misconfigured" if cause == "unreachable" and self._is_permanent else cause
 
-    def _new_error(self, subject: str, cause: Cause, refusal: str | None) -> Exception:
+    def _new_error(self, subject: str, cause: Cause, reply: str | None) -> Exception:
         errors = self._route.errors
         if cause == "no memory":
             return MemoryError()
-        if cause in ("server error", "moved") and refusal is not None:
-            error = self._route.server_error(refusal)
+        if cause in ("server error", "moved") and reply is not None:
+            error = self._route.server_error(reply)
             advice = _CLUSTER_ADVICE if cause == "moved" else ""
             return reword(error, f"{subject}: {error}{advice}")
         if cause == "unreachable" and self.error is not None:  # each waiter gets its own copy

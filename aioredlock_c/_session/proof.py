@@ -34,30 +34,21 @@ _REMEDY = (
     "To translate the addresses of Sentinel, override Sentinel.discover_master"
 )
 
-_proven_pools: PerPool[bool] = PerPool()
+_proven_pools: PerPool[bool] = PerPool()  # pools and cluster nodes that have passed the proof
 
 
 class Proof:
-    """The proof for a session's pool. It is made once per pool, and never for a stock client.
-
-    Args:
-        route: The transport to the server.
-        pool: The client's pool, or a cluster node.
-    """
+    """The proof for a session's pool or cluster node. It is made once, and only if the client is customized."""
 
     def __init__(self, route: Route, pool: object) -> None:
         self._route, self._pool = route, weakref.ref(pool)
         is_needed = not _proven_pools.get(pool) and route.is_customized()
-        # That of the first caller, because overrides may read context variables. None if there is nothing to prove.
+        # Overrides may read context variables, so they run in the first caller's context. None if no proof is needed.
         self._context = contextvars.copy_context() if is_needed else None
         self._has_warned = False
 
     async def require(self, link: Link, name: str) -> None:
-        """Return if a new connection may be used for locks.
-
-        Args:
-            link: The connection.
-            name: The name of any lock on this server, since ACL permissions may depend on the key.
+        """Raise unless a new connection may be used for locks. The test key begins with `name`, to match ACL patterns.
 
         Raises:
             TypeError: The client reaches other data, or its overrides have raised an exception of their own.
@@ -67,17 +58,17 @@ class Proof:
         if context is None:
             return
         key = scratch_key(route.probe(name)[0], secrets.randbits(64), route.is_cluster)
-        written = await self._set(context, link, key, "PX", str(round(PROOF_KEY_TTL * 1000)))
+        written = await self._set_as_client(context, link, key, "PX", str(round(PROOF_KEY_TTL * 1000)))
         (deleted,) = await pipeline(link, [("DEL", key)], route.reply_timeout)
         if isinstance(deleted, Exception):
             raise route.no_reply_error("DEL", type(deleted))
         if isinstance(deleted, ErrorReply):
-            # The slot has moved or is migrating. Equal redirects come from one cluster, and locks follow them.
+            # The slot has moved or is migrating. If both sides got the same redirect, they reach the same cluster.
             if deleted.startswith(("MOVED ", "ASK ")) and str(written).endswith(deleted.partition(" ")[2]):
                 return
             is_refused = isinstance(written, Exception) and "NoPermissionError" in names_of(written)
             if is_refused and deleted.startswith("NOPERM"):
-                # Such a user's locks work, without the queue, and did before there was a proof.
+                # This user may access only the lock's own key. That is enough for locks, so they are not refused.
                 log.warning("%s: this user may access no key that begins with %r", _CANNOT_VERIFY, f"{name}:")
                 return self._finish()
             raise route.server_error(deleted)
@@ -85,8 +76,9 @@ class Proof:
             raise written
         if deleted == 1:
             return self._finish()
-        # The key may have expired or been lost in a failover. This checks that, and removes it.
-        found = await self._set(context, link, key, "PX", "1", "XX")
+        # Our side did not find the key. If the client's side still does, the two reach different data. Otherwise the
+        # key has expired or was lost in a failover. The TTL of 1 ms removes the key.
+        found = await self._set_as_client(context, link, key, "PX", "1", "XX")
         if isinstance(found, Exception):
             raise found
         if found is None:
@@ -101,8 +93,10 @@ class Proof:
         if (pool := self._pool()) is not None:
             _proven_pools.set(pool, True)
 
-    async def _set(self, context: contextvars.Context, link: Link, key: str, *options: str) -> object:
-        """Send SET as the client. Return the reply, or the exception for the caller."""
+    async def _set_as_client(
+        self, context: contextvars.Context, link: Link, key: str, *options: str
+    ) -> object:
+        """Send SET over a connection of the client's pool. Return the reply, or an exception without credentials."""
         # Text stays text, for a connection class that prepends a prefix.
         command = "SET", key if key.isascii() else key.encode(errors="surrogateescape"), "proof", *options
         handled = sys.exc_info()[1]

@@ -21,7 +21,7 @@ from .._transport.detect import effective_client, has_test_double, pools_of
 from .._transport.relay import Relay
 
 MAX_REPLICAS = 1000
-MIN_RESTARTS = 2  # in a row until they are reported; a planned Sentinel failover causes one
+MIN_RESTARTS = 2  # restarts of the grace period until a warning; a planned Sentinel failover causes one
 MIN_SAMPLE_INTERVAL = 0.02  # seconds; the server's clock may show no progress between closer replies
 
 
@@ -66,7 +66,7 @@ class GracePeriods:
             log.warning("%s", self.explain(text))
 
     def explain(self, text: str) -> str:
-        """Return the text of an error. That of a grace period is replaced if its time left would mislead."""
+        """Return an error's text, or an explanation instead if it is about a grace period that keeps restarting."""
         if not self._keeps_restarting() or not text.startswith("the grace period of protect_locks()"):
             return text
         cause = (
@@ -118,7 +118,7 @@ def protect_locks(redis: Client, *, replicas: SupportsIndex, grace: Seconds = 10
     """
     protection = Protection(_replica_count(replicas), _arguments.ttl("grace", grace))
     if has_test_double():
-        # The client may be a mock. A real one may outlive the test double, and must be protected then.
+        # Under testing.server() the client may be a mock. A real client is registered, since it may outlive the test.
         with contextlib.suppress(TypeError, RuntimeError):
             _register(redis, protection)
     else:
@@ -143,9 +143,8 @@ def _register(redis: Client, protection: Protection) -> None:
     if uses_fakeredis(redis):
         return
     owner = pool_or_client(redis)
-    if _protected.get(owner) is None and any(
-        each.route.client_of(each.pool()) is owner for each in _sessions()
-    ):
+    has_session = any(each.route.client_of(each.pool()) is owner for each in _sessions())
+    if has_session and _protected.get(owner) is None:
         raise RuntimeError(
             "This client's connection pool already has unprotected locks: call protect_locks() before its first lock"
         )
@@ -161,7 +160,7 @@ def _register(redis: Client, protection: Protection) -> None:
 def protection_of(client: object) -> Protection | None:
     """Return the protection that applies to a client's locks now, without I/O."""
     client = effective_client(client)
-    if isinstance(client, Relay):  # it must not bypass the protection of the client that it wraps
+    if isinstance(client, Relay):  # a relay around a protected client must not bypass the protection
         client = getattr(client.execute_command, "__self__", client)
     owner = pool_or_client(client)
     try:

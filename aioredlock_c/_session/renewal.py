@@ -34,9 +34,10 @@ _IO_THREAD_STALLED = (
     "machine, code that holds the GIL, a slow finalizer, or a greenlet that does not yield"
 )
 
-KEY_GONE = -1  # the reply of a renewal
+KEY_GONE = -1  # the renewal script's reply if the key does not exist
 
-# Commands that check what a lease depends on besides its key, by the key's value. After the reply [0] it is lost.
+# A reader also depends on its entry in the set of readers. This maps a lease's value to a command that checks such an
+# entry, and is sent before the renewal. The reply [0] means that the lease is lost.
 preconditions: dict[bytes, Sequence[object]] = {}
 
 
@@ -49,7 +50,7 @@ class Lease:
     token: bytes  # identifies the lease in the engine
     ttl_ns: int
     sent_at_ns: int  # on the engine's clock
-    timed: bool  # its script only checks the key; for `protect_locks`
+    timed: bool  # the lock is not renewed, and `script` only checks its key, as `protect_locks` requires
     script: str
 
     def renew_command(self) -> list[str | bytes | int]:
@@ -74,7 +75,7 @@ async def renew_while_blocked(session: CoreSession) -> None:
         loop_runs = _ping_loop(session)
     except RuntimeError:  # the loop was closed just now
         return
-    connector = Connector(route, lambda: route.connect(**route.login), lambda: REPLY_TIMEOUT)
+    connector = Connector(route, lambda: route.connect(**route.cached_credentials), lambda: REPLY_TIMEOUT)
     link: Link | None = None
     backoff = 0.0
     try:
@@ -94,7 +95,7 @@ async def renew_while_blocked(session: CoreSession) -> None:
                 log.debug("the watchdog thread could not renew leases: %s", route.redact(repr(error)))
                 reusable = False
                 backoff = jitter.uniform(MAX_RETRY_DELAY / 2, MAX_RETRY_DELAY)
-                route.login = {}  # the cached credentials may have expired
+                route.cached_credentials = {}  # the cached credentials may have expired
             if link is not None and not reusable:
                 link.transport.abort()
                 link = None
@@ -135,24 +136,20 @@ async def _renew_overdue(session: CoreSession, link: Link) -> None:
         extra_wait = max(session._wait_timeout() - MIN_WAIT_TIMEOUT, 0)  # the engine has found replicas slow
         commands = [*checks.values(), *renewals, *_barrier_commands(session, MIN_WAIT_TIMEOUT + extra_wait)]
         replies = await pipeline(link, commands, REPLY_TIMEOUT + extra_wait)
-        failed = {lease for lease, reply in zip(checks, replies, strict=False) if reply == [0]}
+        lost = {lease for lease, reply in zip(checks, replies, strict=False) if reply == [0]}
         del replies[: len(checks)]
         barrier = _barrier_replies(replies[len(renewals) :])
         for reply in replies[: len(renewals)]:
             outcome: object = reply
-            # Rule P5: the barrier would not cover another node's reply.
-            if (
-                not session.term_key
-                and isinstance(reply, ErrorReply)
-                and reply.startswith(("MOVED ", "ASK "))
-            ):
-                outcome = await _follow_redirect(session.route, reply, unreported[0])
-            if unreported[0] in failed:
+            is_redirect = isinstance(reply, ErrorReply) and reply.startswith(("MOVED ", "ASK "))
+            # A protected lock follows no redirect, because its barrier would not cover the other node (rule P5).
+            if is_redirect and not session.term_key:
+                outcome = await _follow_redirect(session.route, str(reply), unreported[0])
+            if unreported[0] in lost:
                 outcome = KEY_GONE
-            report_renewal(
-                session, unreported.popleft(), outcome if isinstance(outcome, int) else None, barrier
-            )
-    finally:
+            lease = unreported.popleft()
+            report_renewal(session, lease, outcome if isinstance(outcome, int) else None, barrier)
+    finally:  # the engine has marked every lease as being renewed, and needs an outcome for each
         for lease in unreported:
             report_renewal(session, lease, None, NO_BARRIER)
     if isinstance(replies[-1], Exception):
@@ -162,6 +159,7 @@ async def _renew_overdue(session: CoreSession, link: Link) -> None:
 
 
 def _barrier_commands(session: CoreSession, wait_timeout: float) -> list[Sequence[object]]:
+    """Return WAIT and TERM, which must follow the renewals of protected locks, or nothing without protection."""
     if not session.term_key:
         return []
     wait = "WAIT", session._replicas, round(wait_timeout * 1000)

@@ -22,7 +22,7 @@ ErrorsOf: TypeAlias = Callable[[list[bytes]], Awaitable[list[str]]]
 
 
 def term_command(term_key: bytes, replicas: int) -> tuple[object, ...]:
-    """Return the engine's TERM, for a connection that the engine does not use."""
+    """Return the command that begins or reads a term, as the engine would send it."""
     script, _ = _scripts()["LEGACY_TERM" if term_key == LEGACY_TERM_KEY else "TERM"]
     return "EVAL", script, 1, term_key, replicas
 
@@ -30,12 +30,7 @@ def term_command(term_key: bytes, replicas: int) -> tuple[object, ...]:
 async def find_term_key(link: Link, route: Route, name: str) -> bytes:
     """Return the term key for a new connection: on a cluster, the first of the numbered keys that the node serves.
 
-    The node itself is asked, because the client's slot map may be outdated.
-
-    Args:
-        link: The connection.
-        route: Its transport.
-        name: The name of any lock on this server.
+    The node itself is asked, because the client's slot map may be outdated. `name` is any lock's name on that node.
 
     Raises:
         Exception: The client library's error, if the connection fails or leads to several shards.
@@ -53,7 +48,7 @@ async def begin_terms(route: Route, primaries: Iterable[Address], name: str, rep
 
     async def begin(host: str, port: int) -> None:
         try:
-            link = await route.connect(**route.login, host=host, port=port)
+            link = await route.connect(**route.cached_credentials, host=host, port=port)
             try:
                 term_key = await _choose_on_cluster(link, route, name)
                 await pipeline(link, [term_command(term_key, replicas)], route.reply_timeout)
