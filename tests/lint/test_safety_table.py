@@ -38,7 +38,7 @@ def test_every_fault_has_a_test_that_exists() -> None:
         ("test_cancellation.py::test_cancelled_twice", "test_none.py::test_cancelled_twice", "no such file"),
         ("`core/test_contract.c::reasons`", "`core/test_contract.c::uncontained`", "no such test"),
         ("`core/test_contract.c::reasons`", "`core/world.c::world_open`", "no such file"),
-        ("test_loss.py::test_stopped", "test_loss.py: test_stopped", "process-stopped: no test is named"),
+        ("::test_stopped_holder", ": test_stopped_holder", "process-stopped: no test is named"),
     ],
 )
 def test_a_mistake_is_found(old: str, new: str, problem: str) -> None:

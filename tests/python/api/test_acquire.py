@@ -39,19 +39,6 @@ def test_async_with_gives_the_lock_and_gives_it_back(run: Run, server: Server, k
     run(main, server)
 
 
-def test_an_exception_of_the_body_goes_through_unchanged(run: Run, any_server: Server, key: str) -> None:
-    error = KeyError("mine")
-
-    async def main(redis: Client) -> None:
-        with pytest.raises(KeyError) as caught:
-            async with Redisson(redis, key=key):
-                raise error
-        assert caught.value is error and error.__context__ is None
-        assert value_of(any_server, key) is None
-
-    run(main, any_server)
-
-
 @pytest.mark.parametrize("name", ["retry_count", "retry_times"])
 @pytest.mark.wall_clock
 def test_tries_used_up_on_the_documented_schedule(run: Run, server: Server, key: str, name: str) -> None:

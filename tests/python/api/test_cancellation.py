@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Coroutine
+from collections.abc import Coroutine
 from typing import Any
 
 import pytest
@@ -34,28 +34,6 @@ async def nothing_left(server: Server, key: str) -> None:
     await aeventually(lambda: not keys_left(server, key), 3, "a key is left")
 
 
-@pytest.mark.parametrize("warm", [True, False], ids=["connected", "not connected"])
-def test_acquire_cancelled_at_each_iteration(run: Run, any_server: Server, key: str, warm: bool) -> None:
-    async def main() -> None:
-        outcomes = set()
-        for count in TURNS:
-            async with client_of(any_server) as redis:
-                if warm:
-                    await connect_locks(redis)
-                lock = Redisson(redis, key=f"{key}-{count}")
-                task = asyncio.create_task(lock.acquire())
-                await iterations(count)
-                outcomes.add(was_cancelled := await cancelled(task))
-                assert lock.is_locked() is not was_cancelled
-                if was_cancelled:
-                    assert await lock.acquire(blocking_timeout=5) is True  # usable at once
-                await lock.release()
-        assert True in outcomes
-        await nothing_left(any_server, key)
-
-    run(main)
-
-
 def test_acquire_cancelled_at_each_iteration_leaves_no_key(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         locks = []
@@ -63,7 +41,9 @@ def test_acquire_cancelled_at_each_iteration_leaves_no_key(run: Run, server: Ser
             locks.append(lock := Redisson(redis, key=f"{key}-{count}"))
             task = asyncio.create_task(lock.acquire())
             await iterations(count)
-            if not await cancelled(task):
+            was_cancelled = await cancelled(task)
+            assert lock.is_locked() is not was_cancelled
+            if not was_cancelled:
                 await lock.release()
         await nothing_left(server, key)
 
@@ -85,21 +65,6 @@ def test_release_cancelled_at_each_iteration_still_releases(run: Run, server: Se
         await nothing_left(server, key)
 
     run(main, server)
-
-
-def test_async_with_cancelled_at_each_iteration(run: Run, any_server: Server, key: str) -> None:
-    async def main(redis: Client) -> None:
-        async def whole(name: str) -> None:
-            async with Redisson(redis, key=name):
-                await iterations(3)
-
-        for count in TURNS:
-            task = asyncio.create_task(whole(f"{key}-{count}"))
-            await iterations(count)
-            await cancelled(task)
-        await nothing_left(any_server, key)
-
-    run(main, any_server)
 
 
 @pytest.mark.parametrize("between", [0, 1, 2, 5])
@@ -216,25 +181,6 @@ def test_what_a_thread_has_opened_is_closed_where_the_cancel_comes_just_after_it
 
     asyncio.run(main())
     assert closed == ["connection"]
-
-
-def test_an_async_generator_that_is_closed_gives_its_lock_back(
-    run: Run, any_server: Server, key: str
-) -> None:
-    async def main(redis: Client) -> None:
-        async def guarded() -> AsyncGenerator[int, None]:
-            async with Redisson(redis, key=key):
-                yield 1
-                yield 2
-
-        generator = guarded()
-        async for value in generator:
-            assert value == 1 and value_of(any_server, key) is not None
-            break
-        await generator.aclose()
-        assert value_of(any_server, key) is None
-
-    run(main, any_server)
 
 
 def test_a_coroutine_closed_while_it_waits_or_holds(run: Run, any_server: Server, key: str) -> None:

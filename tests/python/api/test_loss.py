@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
-import signal
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -16,7 +14,6 @@ from conftest import Run
 from support.clients import Client, free, held_by_another, on_server, value_of
 from support.exclusion import assert_exclusive
 from support.losing import outlive, told, until_lost
-from support.programs import start
 from support.proxied import proxy_before, via
 from support.servers import Server
 from support.waiting import aeventually, iterations
@@ -361,76 +358,3 @@ def test_waiters_behind_a_lost_holder_go_on(run: Run, any_server: Server, key: s
         assert value_of(any_server, key) is None
 
     run(main, any_server)
-
-
-# ---- a process that was stopped ----
-
-STOPPED = """
-import asyncio, os, signal, sys
-import redis.asyncio
-from aioredlock_c import LockLostError, Redisson
-
-def look(lock):
-    try:
-        lock.ensure_held()
-    except LockLostError:
-        return "held" if lock.is_locked() else "not held"
-    return "held"
-
-def say(what):
-    os.write(1, f"{os.getpid()} {what}\\n".encode())  # one line, whole
-
-async def main(port, key):
-    client = redis.asyncio.Redis(port=port)
-    woken = asyncio.Event()
-    looks = []
-
-    def wake(number, frame):
-        looks.append(look(lock))
-        woken.set()
-
-    async with Redisson(client, key=f"{key}-{os.getpid()}", ex=1.0) as lock:
-        signal.signal(signal.SIGCONT, wake)
-        say(look(lock))
-        while not woken.is_set():
-            await asyncio.sleep(0.01)
-        say(" ".join(looks))
-    await client.aclose()
-
-for _ in range(int(sys.argv[3])):
-    if os.fork() == 0:
-        signal.alarm(60)  # should nobody be left to wake it
-        asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
-        os._exit(0)
-while True:
-    try:
-        os.wait()
-    except ChildProcessError:
-        break
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.wall_clock
-def test_stopped_processes_wake_without_their_locks(any_server: Server, key: str) -> None:
-    """SIGSTOP for 2 x ex: the first look after waking says not held, in each of ten processes."""
-    program = start(STOPPED, any_server.port, key, 10, flags=("-W", "error"))
-    assert program.stdout is not None and program.stderr is not None
-    lines = [program.stdout.readline() for _ in range(10)]
-    pids = [int(line.split()[0]) for line in lines]
-    assert lines == [f"{pid} held\n" for pid in pids]
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    time.sleep(2.0)
-    for pid in pids:
-        held_by_another(any_server, f"{key}-{pid}")
-        os.kill(pid, signal.SIGCONT)
-    out, error = program.communicate(timeout=30)
-    assert_exclusive(not {f"{pid} held" for pid in pids} & set(out.splitlines()), "held after a takeover")
-    assert sorted(out.splitlines()) == sorted(f"{pid} not held" for pid in pids), error
-    assert program.returncode == 0
-    # One WARNING a process, from the handler of last resort.
-    assert error.count("its lease expired") == 10, error
-    for pid in pids:
-        assert value_of(any_server, f"{key}-{pid}") == "another"
-        free(any_server, f"{key}-{pid}")

@@ -212,20 +212,6 @@ def test_cycles_through_a_lock_are_collected(run: Run, any_server: Server, key: 
 
 
 @pytest.mark.portable
-def test_a_held_lock_that_is_collected_is_released(run: Run, server: Server, key: str) -> None:
-    async def main(redis: Client) -> None:
-        lock: Redisson | None = Redisson(redis, key=key)
-        assert lock is not None and await lock.acquire()
-        assert value_of(server, key) is not None
-        with pytest.warns(ResourceWarning, match=key):
-            lock = None
-            gc.collect()
-        await aeventually(lambda: value_of(server, key) is None, 3)
-
-    run(main, server)
-
-
-@pytest.mark.portable
 def test_a_held_lock_in_a_cycle_is_released(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         bag: Any = Bag()

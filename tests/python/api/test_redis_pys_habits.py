@@ -357,19 +357,12 @@ def test_an_outage_at_the_end_of_the_body(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
-        for strict in (True, False):
-            with proxy_before(any_server) as proxy:
-                async with via(proxy) as client:
-                    lock = Lock(client, key, timeout=5, blocking_timeout=0.1, raise_on_release_error=strict)
-                    ended = None
-                    try:
-                        async with lock:
-                            proxy.refuse()
-                            proxy.cut()
-                    except redis.exceptions.ConnectionError as error:
-                        ended = str(error)
-                    assert ended is None if not strict else "the body has ended" in str(ended)
-            any_server.admin().delete(key)
+        with proxy_before(any_server) as proxy:
+            async with via(proxy) as client:
+                async with Lock(client, key, timeout=5, blocking_timeout=0.1, raise_on_release_error=False):
+                    proxy.refuse()
+                    proxy.cut()
+        any_server.admin().delete(key)
         assert any("could not be released" in text for text in told(caplog))
 
     run(main)

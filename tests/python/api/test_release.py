@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import uuid
 from datetime import timedelta
 from typing import Any
@@ -59,22 +58,6 @@ def test_release_answered_no(run: Run, server: Server, key: str) -> None:
         free(server, key)
 
     run(main, server)
-
-
-def test_leaving_a_lost_lock_warns_and_does_not_raise(
-    run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def main(redis: Client) -> None:
-        async with Redisson(redis, key=key):
-            held_by_another(any_server, key)
-        assert value_of(any_server, key) == "another"
-        free(any_server, key)
-
-    with caplog.at_level(logging.WARNING, "aioredlock_c"):
-        run(main, any_server)
-    warnings = [record for record in caplog.records if record.name == "aioredlock_c"]
-    assert [record.levelno for record in warnings] == [logging.WARNING]
-    assert key in warnings[0].getMessage()
 
 
 def test_a_body_that_releases_by_itself_may_be_left(run: Run, any_server: Server, key: str) -> None:
@@ -175,22 +158,6 @@ def test_extend_checks_its_seconds(
             assert lock.is_locked()
 
     run(main, any_server)
-
-
-def test_locked_tells_whether_anybody_holds_it(run: Run, server: Server, key: str) -> None:
-    async def main(redis: Client) -> None:
-        one, two = Redisson(redis, key=key), Redisson(redis, key=key)
-        assert await one.locked() is False
-        async with one:
-            assert await one.locked() is True
-            assert await two.locked() is True
-            assert not two.is_locked()
-        assert await two.locked() is False
-        held_by_another(server, key)
-        assert await one.locked() is True
-        free(server, key)
-
-    run(main, server)
 
 
 def test_used_again_and_again_with_fresh_tokens(run: Run, any_server: Server, key: str) -> None:

@@ -61,8 +61,9 @@ async def test_admits_exactly_its_limit(scene):
 @for_each()
 async def test_exception_of_the_block_propagates_and_releases(scene):
     lock = scene.lock()
-    with pytest.raises(ZeroDivisionError):
+    with pytest.raises(ZeroDivisionError) as raised:
         await finished(start_block(scene.subject, lock, lambda handle: 1 / 0))
+    assert raised.value.__context__ is None
     await scene.assert_free()
 
 

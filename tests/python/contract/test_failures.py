@@ -42,8 +42,11 @@ async def test_loss_of_any_key_is_reported_once(scene):
         assert scene.subject.is_decorator or handle is holder.handle
         assert error.reason == "deleted" and scene.name in str(error)
         assert not handle.is_locked() and handle.remaining() == 0
-        with pytest.raises(LockLostError):
+        with pytest.raises(LockLostError) as raised:
             handle.ensure_held()
+        assert type(error) is LockLostError
+        if not scene.subject.threaded:  # a sync.Lock is thread-local, and this thread is not its holder
+            assert str(raised.value) == str(error)
         await scene.leave_after_loss(holder)
         await scene.assert_clean()
         return len(keys)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import gc
-import logging
 import sys
 import threading
 import weakref
@@ -17,7 +16,6 @@ import redis.asyncio
 from conftest import Run
 from support.clients import Client, free, held_by_another, value_of
 from support.losing import outlive
-from support.losing import told as logged
 from support.programs import run_clean
 from support.proxied import proxy_before, via
 from support.servers import Server
@@ -37,31 +35,6 @@ def teller() -> tuple[Told, Callable[[Redisson, LockLostError], None]]:
         told.append((lock, error))
 
     return told, on_lost
-
-
-@pytest.mark.wall_clock
-def test_it_is_called_once_with_the_lock_and_the_error(
-    run: Run, server: Server, key: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def main(redis: Client) -> None:
-        told, on_lost = teller()
-        async with Redisson(redis, key=key, ex=EX, on_lost=on_lost) as lock:
-            assert lock is not None
-            held_by_another(server, key)
-            await aeventually(lambda: told)
-            await asyncio.sleep(2 * EX)
-            with pytest.raises(LockLostError) as raised:
-                lock.ensure_held()
-        await asyncio.sleep(EX)
-        assert len(told) == 1
-        assert told[0][0] is lock
-        assert type(told[0][1]) is LockLostError
-        assert str(told[0][1]) == str(raised.value) and key in str(raised.value)
-        free(server, key)
-
-    with caplog.at_level(logging.WARNING, "aioredlock_c"):
-        run(main, server)
-    assert logged(caplog) == []  # told once is enough
 
 
 @pytest.mark.wall_clock

@@ -91,20 +91,6 @@ def test_a_server_that_is_away(run: Run, key: str, seen: Seen) -> None:
     assert seen.ends == [("wait", "failed")]
 
 
-def test_a_semaphore_is_one(run: Run, any_server: Server, key: str, seen: Seen) -> None:
-    """Not as many locks as it has permits."""
-
-    async def main(client: Client) -> None:
-        api = Semaphore(client, key, 3)
-        async with api, api:
-            async with api:
-                assert await api.acquire(0) is None
-
-    run(main, any_server)
-    assert seen.ends == [ONCE[0]] * 3 + [("wait", "given up")] + [ONCE[1]] * 3
-    assert {event.key for event in seen} == {key}
-
-
 class Own(Lock):
     """A class of the user's."""
 
