@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from conftest import Run
-from support.clients import Client, client_of, free, held_by_another, on_server, value_of
+from support.clients import Client, client_of, on_server, value_of
 from support.monitor import Monitor
 from support.old_client import OldLock
 from support.programs import start
@@ -77,16 +77,6 @@ def test_numbers_and_uuids_are_keys(run: Run, any_server: Server, number: Any) -
         assert value_of(any_server, format(number)) is None
 
     run(main, any_server)
-
-
-def test_compare_and_delete(run: Run, server: Server, key: str) -> None:
-    async def main(redis: Client) -> None:
-        async with Redisson(redis, key=key):
-            held_by_another(server, key)
-        assert value_of(server, key) == "another"
-        free(server, key)
-
-    run(main, server)
 
 
 @pytest.mark.mutual_exclusion

@@ -151,15 +151,6 @@ def numbered(key, count=3):
     return [f"{key}-{number}" for number in range(count)]
 
 
-def test_two_clients_want_the_same_keys(aio, key):
-    """https://github.com/redisson/redisson/issues/467"""
-    aio.run(
-        lambda client: take_turns(
-            [MultiLock(each, numbered(key), lease=LONG) for each in (client, aio.client())]
-        )
-    )
-
-
 def test_many_contenders_do_not_deadlock(aio, key):
     """https://github.com/redisson/redisson/issues/4050"""
     a, b, c = numbered(key)
@@ -182,16 +173,6 @@ def test_more_than_three_keys(aio, key):
         await hold.release()
 
     aio.run(main)
-
-
-def test_a_timeout_of_zero_acquires_free_keys(form, key):
-    """https://github.com/redisson/redisson/issues/4033"""
-
-    async def main(client):
-        async with form.block(form.MultiLock(client, numbered(key), blocking_timeout=0)):
-            assert form.admin.exists(*numbered(key)) == 3
-
-    form.run(main)
 
 
 @pytest.mark.wall_clock

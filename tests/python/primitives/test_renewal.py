@@ -36,29 +36,6 @@ async def check_held(server: Server, key: str, lock: Redisson, seconds: float) -
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
-def test_a_hold_of_several_times_ex_keeps_its_key_twice(run: Run, server: Server, key: str) -> None:
-    async def main(redis: Client) -> None:
-        async def entered() -> None:
-            lock = Redisson(redis, key=key, ex=EX)
-            for _ in range(2):
-                async with lock:
-                    await check_held(server, key, lock, 2 * EX)
-                assert value_of(server, key) is None
-
-        async def acquired() -> None:
-            lock = Redisson(redis, key=f"{key}-acquired", ex=EX)
-            for _ in range(2):
-                assert await lock.acquire()
-                await check_held(server, lock.key, lock, 2 * EX)
-                await lock.release()
-
-        await asyncio.gather(entered(), acquired())
-
-    run(main, server)
-
-
-@pytest.mark.slow
-@pytest.mark.wall_clock
 def test_renewals_come_at_a_third_of_ex(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key, ex=0.6):

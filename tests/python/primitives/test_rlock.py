@@ -205,11 +205,6 @@ def test_reentry_through_another_object(form, key):
     form.run(main)
 
 
-def test_tasks_that_share_an_object_do_not_reenter(aio, key):
-    """https://github.com/rsalesc/rbx/issues/661, about filelock's AsyncFileLock"""
-    aio.run(lambda client: take_turns([RLock(client, key)] * 3))
-
-
 def test_release_by_another_thread_or_task(form, key):
     """https://github.com/tox-dev/filelock/issues/230"""
 

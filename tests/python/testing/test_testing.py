@@ -26,7 +26,7 @@ from support.servers import Server
 from support.waiting import aeventually, iterations
 
 import aioredlock_c.testing
-from aioredlock_c import LockLostError, LockNotAcquiredError, Redisson, _core, aclose, stats
+from aioredlock_c import LockLostError, LockNotAcquiredError, Redisson, _core, aclose, stats, sync
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -244,6 +244,13 @@ def test_any_client(run: Run, locks: aioredlock_c.testing.Server, client: Any) -
         await aclose(client)
 
     run(main)
+
+
+def test_owned_follows_the_in_memory_server(locks: aioredlock_c.testing.Server) -> None:
+    with pytest.raises(LockLostError), sync.Lock(None, "x") as lock:
+        assert lock.owned()
+        locks.take("x")
+        assert not lock.owned()
 
 
 def test_locks_of_a_real_client(run: Run, any_server: Server, key: str) -> None:
