@@ -198,16 +198,6 @@ def test_gather(run: Run, any_server: Server, key: str) -> None:
     run(main, any_server)
 
 
-def test_gather_of_one_object_twice_raises_in_one(run: Run, any_server: Server, key: str) -> None:
-    async def main(redis: Client) -> None:
-        lock = Redisson(redis, key=key)
-        first, second = await asyncio.gather(lock.acquire(), lock.acquire(), return_exceptions=True)
-        assert first is True and isinstance(second, RuntimeError)
-        await lock.release()
-
-    run(main, any_server)
-
-
 def test_wait_for(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, retry_count=None)

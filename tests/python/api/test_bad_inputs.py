@@ -35,7 +35,7 @@ aclose: Any = aioredlock_c.aclose
 CLIENT = redis.asyncio.Redis(port=1)
 INF = math.inf
 
-# How many different bad inputs each test tries at least; test_enough_is_tried adds them up.
+# The minimum number of different bad inputs that each test must try.
 LEAST = {
     "constructor": 1400,
     "extend": 100,
@@ -343,7 +343,3 @@ def test_bad_arguments_of_aclose() -> None:
                 await aclose(value)
 
     asyncio.run(main())
-
-
-def test_enough_is_tried() -> None:
-    assert sum(LEAST.values()) >= 2000

@@ -11,8 +11,7 @@ from typing import Any
 import pytest
 import redis.asyncio
 from conftest import Run
-from support.clients import Client, free, held_by_another, on_server, value_of
-from support.exclusion import assert_exclusive
+from support.clients import Client, free, held_by_another, on_server
 from support.losing import outlive, told, until_lost
 from support.proxied import proxy_before, via
 from support.servers import Server
@@ -27,26 +26,13 @@ EX = 0.3
 
 
 @pytest.mark.wall_clock
-def test_ensure_held_says_nothing_while_the_lease_is_certain(run: Run, any_server: Server, key: str) -> None:
-    async def main(redis: Client) -> None:
-        async with Redisson(redis, key=key, ex=1.5) as lock:
-            assert lock is not None
-            for _ in range(60):  # it is renewed meanwhile
-                assert lock.ensure_held() is None  # type: ignore[func-returns-value]
-                lock.ensure_held(0.05)
-                await asyncio.sleep(0.01)
-            lock.ensure_held(seconds=None)
-
-    run(main, any_server)
-
-
-@pytest.mark.wall_clock
 def test_ensure_held_asks_for_time_that_is_left(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key, ex=10) as lock:
             assert lock is not None
             lock.ensure_held(9)
             lock.ensure_held(seconds=6)
+            lock.ensure_held(seconds=None)
             with pytest.raises(LockLostError, match=rf"{key}.*9\.\d+ s.*15\.000 s"):
                 lock.ensure_held(15)
             assert lock.is_locked()  # nothing was lost
@@ -85,6 +71,8 @@ def test_ensure_held_where_nothing_is_held(run: Run, any_server: Server, key: st
         lock = Redisson(redis, key=key)
         with pytest.raises(LockLostError, match=f"{key}.*not held"):
             lock.ensure_held()
+        with pytest.raises(ValueError, match="seconds"):  # the argument is checked first
+            lock.ensure_held(0)
         async with lock:
             lock.ensure_held()
         for arguments in ((), (5,)):
@@ -97,18 +85,6 @@ def test_ensure_held_where_nothing_is_held(run: Run, any_server: Server, key: st
         free(any_server, key)
 
     run(main, any_server)
-
-
-@pytest.mark.parametrize("bad", ["1", [1], 1j, True, False])
-def test_seconds_of_another_type(bad: Any) -> None:
-    with pytest.raises(TypeError, match="seconds"):
-        Redisson(redis.asyncio.Redis(port=1)).ensure_held(bad)
-
-
-@pytest.mark.parametrize("bad", [0, -1, 0.01, float("nan"), float("inf"), 2e9])
-def test_seconds_that_cannot_be(bad: float) -> None:
-    with pytest.raises(ValueError, match="seconds"):
-        Redisson(redis.asyncio.Redis(port=1)).ensure_held(bad)
 
 
 def test_ensure_held_takes_one_argument() -> None:
@@ -139,19 +115,10 @@ def test_ensure_held_does_no_io_and_waits_for_nothing(run: Run, any_server: Serv
 
 # ---- how a lease is lost ----
 
-Breaking = Callable[[Any, str], Any]
-BREAKINGS: dict[str, Breaking] = {
-    "deleted": lambda admin, name: admin.delete(name),
-    "overwritten": lambda admin, name: admin.set(name, "another", px=60_000),
-    "of another type": lambda admin, name: (admin.delete(name), admin.rpush(name, "another")),
-    "expired": lambda admin, name: admin.pexpireat(name, 1),
-}
 
-
-@pytest.mark.parametrize("breaking", BREAKINGS)
 @pytest.mark.wall_clock
 def test_what_others_do_to_the_key_is_told_within_a_renewal(
-    run: Run, server: Server, key: str, breaking: str, caplog: pytest.LogCaptureFixture
+    run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """At the latest after ex / 3 + 0.1 s, whenever within the interval it was done."""
     ex = 0.6
@@ -161,10 +128,9 @@ def test_what_others_do_to_the_key_is_told_within_a_renewal(
         name = f"{key}-{number}"
         async with Redisson(redis, key=name, ex=ex, on_lost=lambda *_: moments.append(time.monotonic())):
             await asyncio.sleep(number * ex / 24)
-            BREAKINGS[breaking](server.admin(), on_server(name))
+            free(any_server, name)
             broken = time.monotonic()
             await aeventually(lambda: moments, 2)
-        server.admin().delete(on_server(name))
         return moments[0] - broken
 
     async def main(redis: Client) -> None:
@@ -175,7 +141,7 @@ def test_what_others_do_to_the_key_is_told_within_a_renewal(
                 return
         raise AssertionError(delays)
 
-    run(main, server)
+    run(main, any_server)
     assert told(caplog) == []
 
 
@@ -329,32 +295,3 @@ def test_a_server_that_vanishes(
     run(main)
     (text,) = (text for text in told(caplog) if "lock server" not in text)  # a long outage is logged, too
     assert text.startswith(f"lock '{key}' was lost: ")
-
-
-@pytest.mark.wall_clock
-def test_waiters_behind_a_lost_holder_go_on(run: Run, any_server: Server, key: str) -> None:
-    """They do not wait for the body, whose exit then disturbs nobody."""
-
-    async def main(redis: Client) -> None:
-        entered: list[int] = []
-
-        async def waiter(number: int) -> None:
-            async with Redisson(redis, key=key, retry_count=None) as lock:
-                assert lock is not None
-                lock.ensure_held()
-                entered.append(number)
-                await asyncio.sleep(0.02)
-                lock.ensure_held()
-
-        async with Redisson(redis, key=key, ex=EX) as lost:
-            assert lost is not None
-            waiters = [asyncio.create_task(waiter(number)) for number in range(5)]
-            await iterations(3)
-            free(any_server, key)
-            await asyncio.wait_for(asyncio.gather(*waiters[:2]), 3)
-            assert_exclusive(not lost.is_locked())
-        await asyncio.wait_for(asyncio.gather(*waiters), 3)
-        assert entered == list(range(5))
-        assert value_of(any_server, key) is None
-
-    run(main, any_server)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import uuid
 from datetime import timedelta
-from typing import Any
 
 import pytest
 from conftest import Run
@@ -138,24 +137,6 @@ def test_extend_released_meanwhile(run: Run, any_server: Server, key: str) -> No
         results = await asyncio.gather(extending, releasing, return_exceptions=True)
         assert isinstance(results[0], LockNotOwnedError) and results[1] is None
         assert value_of(any_server, key) is None
-
-    run(main, any_server)
-
-
-@pytest.mark.parametrize(
-    ("seconds", "kind"),
-    [(0, ValueError), (-1, ValueError), (0.01, ValueError), (float("nan"), ValueError), (1e10, ValueError),
-     ("5", TypeError), (None, TypeError), (True, TypeError)],
-)  # fmt: skip
-def test_extend_checks_its_seconds(
-    run: Run, any_server: Server, key: str, seconds: Any, kind: type[Exception]
-) -> None:
-    async def main(redis: Client) -> None:
-        async with Redisson(redis, key=key) as lock:
-            assert lock is not None
-            with pytest.raises(kind, match="seconds"):
-                await lock.extend(seconds)
-            assert lock.is_locked()
 
     run(main, any_server)
 

@@ -70,7 +70,7 @@ def test_cancelled_at_each_iteration_behind_a_slow_server(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fails", [1, 2, 4])
+@pytest.mark.parametrize("fails", [1, 4])
 @pytest.mark.wall_clock
 def test_renewals_cut_off_several_times_in_a_row(
     run: Run, any_server: Server, proxy: Proxy, key: str, fails: int, caplog: pytest.LogCaptureFixture

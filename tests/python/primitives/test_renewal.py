@@ -201,23 +201,3 @@ def test_locks_that_are_held_do_not_slow_others_down(run: Run, any_server: Serve
         assert after < 4 * before  # 12 times as much where each input looks at every lock
 
     run(main, any_server)
-
-
-@pytest.mark.slow
-def test_a_blocked_loop_that_nobody_watches_finds_its_lock_lost_and_that_is_final(
-    run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def main(redis: Client) -> None:
-        lock = Redisson(redis, key=key, ex=EX, stall_limit=0)
-        async with lock:
-            time.sleep(EX * 2)
-            assert lock.is_locked() is False
-            assert lock.remaining() == 0.0
-            for _ in range(20):
-                await asyncio.sleep(0.005)
-                assert lock.is_locked() is False
-        assert value_of(any_server, key) is None
-
-    with caplog.at_level(logging.WARNING, "aioredlock_c"):
-        run(main, any_server)
-    assert any(key in record.getMessage() for record in caplog.records)

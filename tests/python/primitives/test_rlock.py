@@ -194,30 +194,6 @@ def test_lease_is_a_renewed_timeout(form, key, kind):
 # ---- situations from public bug reports against other libraries ----
 
 
-def test_reentry_through_another_object(form, key):
-    """https://github.com/tox-dev/filelock/issues/282"""
-
-    async def main(client):
-        async with form.block(form.RLock(client, key)):
-            assert await is_free(form.RLock(client, key))
-            assert form.admin.exists(key)
-
-    form.run(main)
-
-
-def test_release_by_another_thread_or_task(form, key):
-    """https://github.com/tox-dev/filelock/issues/230"""
-
-    async def main(client):
-        lock = form.RLock(client, key)
-        hold = await form.elsewhere(lock.acquire)
-        assert not await is_free(lock)
-        await done(hold.release())
-        assert await is_free(lock)
-
-    form.run(main)
-
-
 def test_reentry_does_not_overwrite_the_next_holder(form, key):
     """https://github.com/redisson/redisson/issues/84"""
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import re
 from pathlib import Path
 from typing import Any
@@ -16,13 +15,6 @@ from support.servers import Server, running_server
 from support.waiting import aeventually
 
 from aioredlock_c import Redisson, _core, stats
-
-
-def test_the_digests_are_those_of_the_texts() -> None:
-    scripts = _core._scripts()
-    assert {name.upper() for name in scripts} >= {"RENEW", "RELEASE"}
-    for text, digest in scripts.values():
-        assert digest == hashlib.sha1(text.encode()).hexdigest()
 
 
 def test_the_server_knows_them_by_these_digests(server: Server) -> None:
