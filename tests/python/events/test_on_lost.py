@@ -371,6 +371,7 @@ def test_a_release_in_doubt_tells_of_no_loss(run: Run, any_server: Server, key: 
     run(main)
 
 
+@pytest.mark.portable
 def test_a_body_can_be_cancelled_from_python_3_11_on() -> None:
     client = redis.asyncio.Redis(port=1)
     if sys.version_info >= (3, 11):
