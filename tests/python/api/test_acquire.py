@@ -1,4 +1,4 @@
-"""Getting the lock, not getting it, and how long that takes."""
+"""Redisson's acquire: its results, its retry schedule and its timeouts."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ FAST: dict[str, Any] = {"sleeptime_l": LOW, "sleeptime_h": HIGH}
 SLACK = 0.15  # seconds that a busy machine may add
 
 
-def test_async_with_gives_the_lock_and_gives_it_back(run: Run, server: Server, key: str) -> None:
+def test_async_with_acquires_and_releases(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
-        made = Redisson(redis, key=key)
-        async with made as lock:
-            assert lock is made
+        created = Redisson(redis, key=key)
+        async with created as lock:
+            assert lock is created
             assert lock.is_locked() is True
             assert value_of(server, key) == lock.uuid()
             assert 5 < lock.remaining() < 10
-        assert made.is_locked() is False
-        assert made.remaining() == 0.0
+        assert created.is_locked() is False
+        assert created.remaining() == 0.0
         assert value_of(server, key) is None
 
     run(main, server)
@@ -41,7 +41,7 @@ def test_async_with_gives_the_lock_and_gives_it_back(run: Run, server: Server, k
 
 @pytest.mark.parametrize("name", ["retry_count", "retry_times"])
 @pytest.mark.wall_clock
-def test_tries_used_up_on_the_documented_schedule(run: Run, server: Server, key: str, name: str) -> None:
+def test_retries_follow_the_documented_schedule(run: Run, server: Server, key: str, name: str) -> None:
     tries, mean = 6, (LOW + HIGH) / 2
     grown = [mean * max(0, i - 2) for i in range(tries)]
     held_by_another(server, key)
@@ -62,7 +62,7 @@ def test_tries_used_up_on_the_documented_schedule(run: Run, server: Server, key:
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
-def test_the_default_is_ten_tries(run: Run, any_server: Server, key: str) -> None:
+def test_the_default_is_ten_attempts(run: Run, any_server: Server, key: str) -> None:
     held_by_another(any_server, key)
 
     async def main(redis: Client) -> None:
@@ -74,7 +74,7 @@ def test_the_default_is_ten_tries(run: Run, any_server: Server, key: str) -> Non
 
 
 @pytest.mark.parametrize("name", ["retry_count", "retry_times"])
-def test_no_tries_at_all(run: Run, any_server: Server, key: str, name: str) -> None:
+def test_a_retry_count_of_zero_makes_no_attempt(run: Run, any_server: Server, key: str, name: str) -> None:
     none: dict[str, Any] = {name: 0}
 
     async def main(redis: Client) -> None:
@@ -87,8 +87,8 @@ def test_no_tries_at_all(run: Run, any_server: Server, key: str, name: str) -> N
         assert monitor.of("SET", on_server(key)) == []
 
 
-def test_without_limit_it_waits_on(run: Run, any_server: Server, key: str) -> None:
-    held_by_another(any_server, key, 0.8)  # ten tries on this schedule end after 0.3 s at most
+def test_a_retry_count_of_none_waits_without_limit(run: Run, any_server: Server, key: str) -> None:
+    held_by_another(any_server, key, 0.8)  # ten attempts on this schedule take at most 0.3 s
 
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key, retry_count=None, sleeptime_l=0.005, sleeptime_h=0.01) as lock:
@@ -99,7 +99,7 @@ def test_without_limit_it_waits_on(run: Run, any_server: Server, key: str) -> No
 
 
 @pytest.mark.wall_clock
-def test_blocking_false_is_one_try_without_a_wait(run: Run, server: Server, key: str) -> None:
+def test_blocking_false_is_one_attempt_without_a_wait(run: Run, server: Server, key: str) -> None:
     held_by_another(server, key)
 
     async def main(redis: Client) -> None:
@@ -119,7 +119,7 @@ def test_blocking_false_is_one_try_without_a_wait(run: Run, server: Server, key:
 
 
 @pytest.mark.wall_clock
-def test_a_blocking_timeout_of_zero_is_one_try(run: Run, any_server: Server, key: str) -> None:
+def test_a_blocking_timeout_of_zero_is_one_attempt(run: Run, any_server: Server, key: str) -> None:
     held_by_another(any_server, key)
 
     async def main(redis: Client) -> None:
@@ -138,7 +138,7 @@ def test_a_blocking_timeout_of_zero_is_one_try(run: Run, any_server: Server, key
 
 @pytest.mark.parametrize("count", [0, 1, None])
 @pytest.mark.wall_clock
-def test_a_blocking_timeout_wins_over_the_count(
+def test_blocking_timeout_overrides_retry_count(
     run: Run, any_server: Server, key: str, count: int | None
 ) -> None:
     held_by_another(any_server, key)
@@ -164,7 +164,7 @@ def test_a_blocking_timeout_wins_over_the_count(
     run(main, any_server)
 
 
-def test_acquire_refuses_arguments_that_clash(run: Run, any_server: Server, key: str) -> None:
+def test_acquire_rejects_invalid_or_conflicting_arguments(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
         bad: list[tuple[dict[str, Any], type[Exception]]] = [

@@ -17,7 +17,7 @@ each_form = pytest.mark.parametrize(
 
 @each_form
 @pytest.mark.parametrize("options", [{"timeout": 60}, {"renew": False}])
-def test_a_lock_that_is_not_renewed_refuses_it(package, client, options):
+def test_a_lock_that_is_not_renewed_refuses_at_most(package, client, options):
     with pytest.raises(ValueError, match="at_most"):
         package.Lock(client(), "job", at_most=30, **options)
     with pytest.raises(ValueError, match="at_most"):
@@ -38,7 +38,7 @@ def test_a_refused_assignment_of_timeout_keeps_the_limit():
             lock.release()
 
 
-def test_a_lock_that_the_engine_does_not_hold_refuses_it(server, key):
+def test_a_user_token_or_a_custom_do_acquire_refuses_at_most(server, key):
     class Custom(sync.Lock):
         def do_acquire(self, token):
             return super().do_acquire(token)

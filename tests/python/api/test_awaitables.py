@@ -1,4 +1,4 @@
-"""What acquire(), release() and the rest return: a coroutine to everything that takes coroutines."""
+"""The objects that acquire(), release() and the other methods return work wherever a coroutine does."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from aioredlock_c import Redisson
 
 pytestmark = pytest.mark.portable
 
-Maker = Callable[[Redisson], Coroutine[Any, Any, Any]]
-MAKERS: dict[str, Maker] = {
+Call = Callable[[Redisson], Coroutine[Any, Any, Any]]
+CALLS: dict[str, Call] = {
     "acquire": lambda lock: lock.acquire(),
     "release": lambda lock: lock.release(),
     "extend": lambda lock: lock.extend(5),
@@ -36,14 +36,16 @@ MAKERS: dict[str, Maker] = {
 }
 
 
-@pytest.fixture(params=list(MAKERS))
-def make(request: pytest.FixtureRequest) -> Maker:
-    return MAKERS[request.param]
+@pytest.fixture(params=list(CALLS))
+def call(request: pytest.FixtureRequest) -> Call:
+    return CALLS[request.param]
 
 
-def test_each_is_a_coroutine_and_no_future(run: Run, any_server: Server, key: str, make: Maker) -> None:
+def test_each_method_returns_a_coroutine_and_not_a_future(
+    run: Run, any_server: Server, key: str, call: Call
+) -> None:
     async def main(redis: Client) -> None:
-        awaitable = make(Redisson(redis, key=key))
+        awaitable = call(Redisson(redis, key=key))
         assert isinstance(awaitable, collections.abc.Coroutine)
         assert asyncio.iscoroutine(awaitable)
         assert inspect.isawaitable(awaitable)
@@ -53,13 +55,13 @@ def test_each_is_a_coroutine_and_no_future(run: Run, any_server: Server, key: st
     run(main, any_server)
 
 
-def test_never_awaited_warns_and_does_nothing(run: Run, any_server: Server, key: str, make: Maker) -> None:
+def test_never_awaited_warns_and_does_nothing(run: Run, any_server: Server, key: str, call: Call) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
         with pytest.warns(RuntimeWarning, match="never awaited"):
-            make(lock)  # type: ignore[unused-coroutine]
+            call(lock)  # type: ignore[unused-coroutine]
             gc.collect()
-        async with Redisson(redis, key=key) as other:  # nobody holds it, and it is not in use
+        async with Redisson(redis, key=key) as other:  # the key is free
             assert other is not None
         async with lock as entered:
             assert entered is lock
@@ -69,11 +71,11 @@ def test_never_awaited_warns_and_does_nothing(run: Run, any_server: Server, key:
         assert len(monitor.of("SET", on_server(key))) == 2
 
 
-def test_closed_before_it_ran_it_is_silent_and_used_up(
-    run: Run, any_server: Server, key: str, make: Maker
+def test_a_coroutine_closed_before_its_start_cannot_be_awaited(
+    run: Run, any_server: Server, key: str, call: Call
 ) -> None:
     async def main(redis: Client) -> None:
-        awaitable = make(Redisson(redis, key=key))
+        awaitable = call(Redisson(redis, key=key))
         awaitable.close()
         awaitable.close()
         with pytest.raises(RuntimeError):
@@ -86,7 +88,7 @@ def test_closed_before_it_ran_it_is_silent_and_used_up(
 def test_awaited_twice_raises(run: Run, any_server: Server, key: str, name: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
-        awaitable = MAKERS[name](lock)
+        awaitable = CALLS[name](lock)
         await awaitable
         with pytest.raises(RuntimeError, match="already"):
             await awaitable
@@ -118,7 +120,7 @@ def test_awaited_by_two_tasks_raises_in_one(run: Run, any_server: Server, key: s
     run(main, any_server)
 
 
-def test_the_protocol_of_a_coroutine(run: Run, any_server: Server, key: str) -> None:
+def test_send_and_throw_follow_the_coroutine_protocol(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
         with pytest.raises(TypeError):
@@ -143,7 +145,7 @@ def test_the_protocol_of_a_coroutine(run: Run, any_server: Server, key: str) -> 
     run(main, any_server)
 
 
-def test_its_value_comes_with_stop_iteration(run: Run, any_server: Server, key: str) -> None:
+def test_stop_iteration_carries_the_result(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, retry_count=0)
         acquire = lock.acquire()
@@ -155,7 +157,7 @@ def test_its_value_comes_with_stop_iteration(run: Run, any_server: Server, key: 
     run(main, any_server)
 
 
-def test_closed_while_waiting_is_cancelled(run: Run, any_server: Server, key: str) -> None:
+def test_closing_a_waiting_acquire_cancels_it(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=f"{key}-warm-up"):
             pass
@@ -163,18 +165,18 @@ def test_closed_while_waiting_is_cancelled(run: Run, any_server: Server, key: st
         waiting = lock.acquire()
         waiting.send(None)
         waiting.close()
-        assert await lock.acquire() is True  # it is not in use any more
+        assert await lock.acquire() is True  # the object is no longer in use
         assert value_of(any_server, key) == lock.uuid()
         await lock.release()
 
     run(main, any_server)
 
 
-def test_create_task_and_what_a_task_shows(run: Run, any_server: Server, key: str, make: Maker) -> None:
+def test_repr_and_get_stack_of_a_task_work(run: Run, any_server: Server, key: str, call: Call) -> None:
     async def main(redis: Client) -> None:
         asyncio.get_running_loop().set_debug(True)
         lock = Redisson(redis, key=key)
-        task = asyncio.create_task(make(lock), name="mine")
+        task = asyncio.create_task(call(lock), name="mine")
         assert "mine" in repr(task)
         assert isinstance(task.get_stack(), list)
         await iterations(1)
@@ -246,10 +248,10 @@ def test_run_coroutine_threadsafe(run: Run, any_server: Server, key: str) -> Non
     async def main(redis: Client) -> None:
         loop, lock, results = asyncio.get_running_loop(), Redisson(redis, key=key), []
 
-        def elsewhere() -> None:
+        def acquire_from_thread() -> None:
             results.append(asyncio.run_coroutine_threadsafe(lock.acquire(), loop).result(10))
 
-        thread = threading.Thread(target=elsewhere)
+        thread = threading.Thread(target=acquire_from_thread)
         thread.start()
         await loop.run_in_executor(None, thread.join)
         assert results == [True]
@@ -325,23 +327,23 @@ if sys.version_info >= (3, 12):
             assert await eager(Redisson(redis, key=key).acquire(blocking=False)) is False
             assert await asyncio.gather(eager(lock.locked()), eager(lock.locked())) == [True, True]
             assert await eager(lock.release()) is None
-            at_once = eager(Redisson(redis, key=key, retry_count=0).acquire())
-            assert not at_once.done() and await at_once is False  # even this failure suspends once
+            failing = eager(Redisson(redis, key=key, retry_count=0).acquire())
+            assert not failing.done() and await failing is False  # even this failure suspends once
 
         run(main, any_server)
 
     def test_a_loop_whose_tasks_are_all_eager(any_server: Server, key: str) -> None:
-        async def main() -> None:  # uvloop does not know this factory on every Python
+        async def main() -> None:  # uvloop does not support this factory on every Python
             asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
             async with client_of(any_server) as redis:
                 locks = [Redisson(redis, key=key, retry_count=None) for _ in range(10)]
 
-                async def one(lock: Redisson) -> str:
+                async def use(lock: Redisson) -> str:
                     async with lock:
                         assert await redis.get(on_server(key)) == lock.uuid().encode()
                         return lock.uuid()
 
-                assert all(await asyncio.gather(*map(one, locks)))
+                assert all(await asyncio.gather(*map(use, locks)))
                 refused = asyncio.create_task(Redisson(redis, key=key, retry_count=0).acquire())
                 assert not refused.done() and await refused is False
 

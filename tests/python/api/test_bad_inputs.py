@@ -1,7 +1,7 @@
-"""Thousands of bad inputs, each refused with a clear error: arguments here, replies in test_bad_replies.py.
+"""Thousands of invalid arguments. test_bad_replies.py does the same for replies.
 
-Each is refused by the exception that fits it (TypeError for what is no number, no text, no client; ValueError
-for one out of range), whose message names the argument, and leaves the object as it was.
+A wrong type raises TypeError, and a value out of range raises ValueError. The message names the argument, and the
+lock object is unchanged.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ import aioredlock_c
 
 pytestmark = pytest.mark.portable
 
-# What is refused here, the type checker would refuse as well.
+# Any, because the type checker would reject these calls too.
 Redisson: Any = aioredlock_c.Redisson
 Lock: Any = aioredlock_c.Lock
 aclose: Any = aioredlock_c.aclose
-# A client that never connects: what is refused does no I/O.
+# This client never connects: arguments are checked before any I/O.
 CLIENT = redis.asyncio.Redis(port=1)
 INF = math.inf
 
@@ -47,32 +47,34 @@ LEAST = {
 
 
 class Kind(NamedTuple):
-    """Bad values of one sort, and how they are to be refused."""
+    """A strategy for invalid values, the exception that they raise, and how many to draw."""
 
     error: type[Exception]
     values: SearchStrategy[Any]
     many: int
 
 
-class Same:
-    """An object of a class that nobody takes for anything."""
+class Unrelated:
+    """A class that no argument accepts."""
 
     def __repr__(self) -> str:
-        return "Same()"
+        return "Unrelated()"
 
 
-ODD = st.one_of(
+WRONG_TYPES = st.one_of(
     st.binary(max_size=8),
     st.lists(st.integers(), max_size=3),
     st.tuples(st.integers()),
     st.dictionaries(st.text(max_size=2), st.integers(), max_size=2),
     st.complex_numbers(),
     st.sets(st.integers(), max_size=2),
-    st.just(Same()),
+    st.just(Unrelated()),
     st.just(object),
     st.just(...),
 )
-NO_NUMBER = st.one_of(ODD, st.text(max_size=8), st.floats().map(str), st.integers().map(str), st.booleans())
+NO_NUMBER = st.one_of(
+    WRONG_TYPES, st.text(max_size=8), st.floats().map(str), st.integers().map(str), st.booleans()
+)
 BELOW_ZERO = st.one_of(
     st.floats(max_value=-sys.float_info.min),
     st.integers(max_value=-1),
@@ -86,22 +88,22 @@ TOO_SHORT = st.one_of(
 )
 TOO_LONG = st.one_of(st.floats(min_value=1.0000001e9), st.integers(min_value=10**9 + 1), st.just(10**400))
 TTL = st.one_of(BELOW_ZERO, NOT_FINITE, TOO_SHORT, TOO_LONG, st.just(0))
-NO_COUNT = st.one_of(ODD, st.text(max_size=8), st.floats(), st.booleans(), st.fractions())
-LONE = st.characters(categories=["Cs"])
+NO_COUNT = st.one_of(WRONG_TYPES, st.text(max_size=8), st.floats(), st.booleans(), st.fractions())
+SURROGATE = st.characters(categories=["Cs"])
 LONG = st.builds(
     lambda start, letter: start + letter * (2049 // len(letter.encode())),
     st.text(max_size=20, alphabet=st.characters(exclude_categories=["Cs"])),
     st.sampled_from(["x", "\u00e9", "\u20ac", "\U0001f512", "\0"]),
 ).filter(lambda text: len(text.encode()) > 2048)
-NO_TEXT = st.one_of(ODD, st.none(), st.floats(), st.booleans(), st.decimals())
-NO_CLIENT = st.one_of(ODD, st.none(), st.integers(), st.text(max_size=20), st.floats(), st.booleans())
+NO_TEXT = st.one_of(WRONG_TYPES, st.none(), st.floats(), st.booleans(), st.decimals())
+NO_CLIENT = st.one_of(WRONG_TYPES, st.none(), st.integers(), st.text(max_size=20), st.floats(), st.booleans())
 
 CONSTRUCTOR: dict[str, list[Kind]] = {
     "redis": [Kind(TypeError, NO_CLIENT, 60)],
     "key": [
         Kind(TypeError, NO_TEXT, 100),
         Kind(ValueError, LONG, 60),
-        Kind(ValueError, st.builds("{}{}{}".format, st.text(max_size=3), LONE, st.text(max_size=3)), 60),
+        Kind(ValueError, st.builds("{}{}{}".format, st.text(max_size=3), SURROGATE, st.text(max_size=3)), 60),
         Kind(ValueError, st.integers(2048, 2100).map(lambda digits: 10**digits), 30),
     ],
     "ex": [Kind(TypeError, st.one_of(NO_NUMBER, st.none()), 120), Kind(ValueError, TTL, 150)],
@@ -128,7 +130,7 @@ CONSTRUCTOR: dict[str, list[Kind]] = {
         Kind(ValueError, BELOW_ZERO | st.just(math.nan), 40),
     ],
 }
-LOCKS_OWN: dict[str, list[Kind]] = {
+LOCK_CONSTRUCTOR: dict[str, list[Kind]] = {
     "name": [
         Kind(TypeError, NO_TEXT.filter(lambda value: not isinstance(value, bytes)) | st.just(CLIENT), 60),
         Kind(ValueError, st.sampled_from([b"", "\ud800", b"x" * 65537, "é" * 32769]), 4),
@@ -139,7 +141,7 @@ LOCKS_OWN: dict[str, list[Kind]] = {
 
 
 def refused(call: Callable[..., Any], error: type[Exception], name: str, value: object) -> None:
-    """The call is refused by an exception of this type exactly, which names the argument."""
+    """Assert that the call raises exactly this exception type, with a short message that names the argument."""
     try:
         result = call()
         if hasattr(result, "send"):
@@ -151,7 +153,7 @@ def refused(call: Callable[..., Any], error: type[Exception], name: str, value: 
         return
     if hasattr(result, "close"):
         result.close()
-    pytest.fail(f"{name}={value!r:.200} was taken")
+    pytest.fail(f"{name}={value!r:.200} was accepted")
 
 
 def table(kinds: dict[str, list[Kind]]) -> list[tuple[str, type[Exception], Any]]:
@@ -165,7 +167,7 @@ def table(kinds: dict[str, list[Kind]]) -> list[tuple[str, type[Exception], Any]
 
 @pytest.mark.slow
 def test_bad_arguments_of_the_constructor() -> None:
-    """A refused __init__ leaves the object as it was, also where the bad argument comes last, after good ones."""
+    """A failed __init__ leaves the object unchanged, even if valid arguments precede the invalid one."""
     lock = Redisson(CLIENT, key="kept", ex=7, carry="bag")
     before = (lock.redis, lock.key, lock.carry, lock.uuid(), repr(lock))
     good = {"redis": redis.asyncio.Redis(port=2), "key": "other", "carry": "other", "ex": 5}
@@ -179,36 +181,36 @@ def test_bad_arguments_of_the_constructor() -> None:
 
 
 @pytest.mark.slow
-def test_bad_arguments_of_locks_constructor() -> None:
-    for name, error, value in table(LOCKS_OWN):
+def test_bad_arguments_of_the_lock_constructor() -> None:
+    for name, error, value in table(LOCK_CONSTRUCTOR):
         refused(lambda: Lock(CLIENT, **{"name": "no1", name: value}), error, name, value)  # noqa: B023
     refused(lambda: Lock("no1", CLIENT), TypeError, "redis", "swapped")
 
 
-class Shy(float):
-    """It cannot be shown."""
+class BrokenRepr(float):
+    """A number whose repr raises."""
 
     def __repr__(self) -> str:
         raise RuntimeError("nothing to see")
 
 
 @pytest.mark.parametrize("name", ["ex", "sleeptime_l", "sleeptime_h", "blocking_timeout", "stall_limit"])
-def test_what_cannot_be_shown_is_refused_by_name_all_the_same(name: str) -> None:
-    for value in (-(10**5000), Shy(-1.0)):  # more digits than Python prints
+def test_a_value_whose_repr_fails_is_still_refused_by_name(name: str) -> None:
+    for value in (-(10**5000), BrokenRepr(-1.0)):  # more digits than Python prints
         refused(lambda: Redisson(CLIENT, **{name: value}), ValueError, name, name)  # noqa: B023
 
 
 def test_the_message_stays_short() -> None:
-    class Wordy(float):
+    class HugeRepr(float):
         def __repr__(self) -> str:
             return "-" * 10**6
 
     with pytest.raises(ValueError, match=r"\bex\b") as caught:
-        Redisson(CLIENT, ex=Wordy(-1))
+        Redisson(CLIENT, ex=HugeRepr(-1))
     assert len(str(caught.value)) < 300
 
 
-def test_swapped_sleeps() -> None:
+def test_sleeptime_l_above_sleeptime_h_is_refused() -> None:
     pairs = st.tuples(st.floats(0, 1e9), st.floats(0, 1e9)).filter(lambda pair: pair[0] > pair[1])
     for low, high in drawn(pairs, 100):
         refused(
@@ -229,7 +231,7 @@ def test_names_that_no_argument_has() -> None:
 # ---- methods, on a lock that is held: nothing is sent, and it stays held ----
 
 
-def on_a_held_lock(key: str, tries: Callable[[Any], int], least: int, kind: Any = Redisson) -> None:
+def on_a_held_lock(key: str, try_bad_calls: Callable[[Any], int], least: int, kind: Any = Redisson) -> None:
     async def main() -> None:
         replies = (
             GOOD if kind is Redisson else {**GOOD, "RENEW": b":3000000\r\n"}
@@ -239,11 +241,11 @@ def on_a_held_lock(key: str, tries: Callable[[Any], int], least: int, kind: Any 
             lock = kind(client, key, 1000)
             assert await lock.acquire()
             token, asked = lock.uuid(), len(server.asked)
-            assert tries(lock) >= least
+            assert try_bad_calls(lock) >= least
             assert lock.is_locked() and lock.uuid() == token and 900 < lock.remaining() < 1000
             await asyncio.sleep(0)
             assert len(server.asked) == asked
-            await lock.extend(2000)  # all is well
+            await lock.extend(2000)  # the lock still works
             await lock.release()
             await client.aclose()
 
@@ -251,7 +253,7 @@ def on_a_held_lock(key: str, tries: Callable[[Any], int], least: int, kind: Any 
 
 
 def test_bad_arguments_of_extend(key: str) -> None:
-    def tries(lock: Any) -> int:
+    def try_bad_calls(lock: Any) -> int:
         kinds = {"seconds": [Kind(TypeError, NO_NUMBER | st.none(), 80), Kind(ValueError, TTL, 80)]}
         for name, error, value in table(kinds):
             refused(lambda: lock.extend(value), error, name, value)  # noqa: B023
@@ -262,11 +264,11 @@ def test_bad_arguments_of_extend(key: str) -> None:
         refused(lambda: lock.extend(second=5), TypeError, "second", "misspelt")
         return 160 + 4
 
-    on_a_held_lock(key, tries, LEAST["extend"])
+    on_a_held_lock(key, try_bad_calls, LEAST["extend"])
 
 
-def test_bad_arguments_of_locks_extend(key: str) -> None:
-    def tries(lock: Any) -> int:
+def test_bad_arguments_of_lock_extend(key: str) -> None:
+    def try_bad_calls(lock: Any) -> int:
         bad = [
             Kind(TypeError, NO_NUMBER | st.none(), 100),
             Kind(ValueError, TOO_LONG | st.sampled_from([math.nan, INF]), 20),
@@ -275,11 +277,11 @@ def test_bad_arguments_of_locks_extend(key: str) -> None:
             refused(lambda: lock.extend(value), error, name, value)  # noqa: B023
         return 120
 
-    on_a_held_lock(key, tries, LEAST["extend"], Lock)
+    on_a_held_lock(key, try_bad_calls, LEAST["extend"], Lock)
 
 
 def test_bad_arguments_of_ensure_held(key: str) -> None:
-    def tries(lock: Any) -> int:
+    def try_bad_calls(lock: Any) -> int:
         kinds = {"seconds": [Kind(TypeError, NO_NUMBER, 60), Kind(ValueError, TTL, 60)]}
         for name, error, value in table(kinds):
             refused(lambda: lock.ensure_held(value), error, name, value)  # noqa: B023
@@ -288,18 +290,18 @@ def test_bad_arguments_of_ensure_held(key: str) -> None:
         lock.ensure_held(900)
         return 120 + 2
 
-    on_a_held_lock(key, tries, LEAST["ensure_held"])
+    on_a_held_lock(key, try_bad_calls, LEAST["ensure_held"])
 
 
-class Truthless:
-    """Its truth cannot be told."""
+class BrokenBool:
+    """An object whose truth test raises."""
 
     def __bool__(self) -> bool:
         raise ValueError("blocking or not, who knows")
 
 
 def test_bad_arguments_of_acquire(key: str) -> None:
-    def tries(lock: Any) -> int:
+    def try_bad_calls(lock: Any) -> int:
         kinds = {
             "blocking_timeout": [
                 Kind(TypeError, NO_NUMBER, 80),
@@ -311,21 +313,21 @@ def test_bad_arguments_of_acquire(key: str) -> None:
             refused(lambda: lock.acquire(blocking_timeout=value), error, name, value)  # noqa: B023
         for value in drawn(st.floats(0, 1e9), 20):
             refused(lambda: lock.acquire(False, value), ValueError, "blocking", value)  # noqa: B023
-        refused(lambda: lock.acquire(Truthless()), ValueError, "blocking", "truthless")
+        refused(lambda: lock.acquire(BrokenBool()), ValueError, "blocking", "no truth value")
         refused(lambda: lock.acquire(True, 1, 1), TypeError, "acquire", "three")
         refused(lambda: lock.acquire(block=True), TypeError, "block", "misspelt")
         return 140 + 3
 
-    on_a_held_lock(key, tries, LEAST["acquire"])
+    on_a_held_lock(key, try_bad_calls, LEAST["acquire"])
 
 
 def test_bad_arguments_of_the_other_methods(key: str) -> None:
-    """These take nothing, and say so."""
+    """These methods take no arguments, and their errors name the method."""
 
-    def tries(lock: Any) -> int:
+    def try_bad_calls(lock: Any) -> int:
         count = 0
         for name in ("release", "locked", "is_locked", "remaining", "uuid", "__aenter__"):
-            for value in drawn(ODD | st.integers() | st.none(), 20):
+            for value in drawn(WRONG_TYPES | st.integers() | st.none(), 20):
                 refused(lambda: getattr(lock, name)(value), TypeError, name, value)  # noqa: B023
                 count += 1
         for number in (0, 1, 2, 4, 5):
@@ -333,7 +335,7 @@ def test_bad_arguments_of_the_other_methods(key: str) -> None:
             count += 1
         return count
 
-    on_a_held_lock(key, tries, LEAST["others"])
+    on_a_held_lock(key, try_bad_calls, LEAST["others"])
 
 
 def test_bad_arguments_of_aclose() -> None:

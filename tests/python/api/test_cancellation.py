@@ -1,4 +1,8 @@
-"""Cancelled at any moment: no key stays behind, nobody else is harmed."""
+"""A cancellation at any moment leaves no key and does not affect other tasks.
+
+contract/test_every_step.py checks this for every lock type. These tests also run on uvloop, on the oldest Python and
+in the quick run of the sanitizers.
+"""
 
 from __future__ import annotations
 
@@ -19,25 +23,25 @@ from aioredlock_c import Redisson
 from aioredlock_c._compat.threads import in_thread
 
 pytestmark = pytest.mark.portable
-TURNS = range(50)
+ITERATIONS = range(50)
 
 
 async def cancelled(task: asyncio.Task[Any]) -> bool:
-    """Cancels and awaits the task; was it cancelled, or done before?"""
+    """Cancel and await the task. Return False if it had already finished."""
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await task
     return task.cancelled()
 
 
-async def nothing_left(server: Server, key: str) -> None:
+async def assert_no_keys_left(server: Server, key: str) -> None:
     await aeventually(lambda: not keys_left(server, key), 3, "a key is left")
 
 
 def test_acquire_cancelled_at_each_iteration_leaves_no_key(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         locks = []
-        for count in TURNS:
+        for count in ITERATIONS:
             locks.append(lock := Redisson(redis, key=f"{key}-{count}"))
             task = asyncio.create_task(lock.acquire())
             await iterations(count)
@@ -45,14 +49,14 @@ def test_acquire_cancelled_at_each_iteration_leaves_no_key(run: Run, server: Ser
             assert lock.is_locked() is not was_cancelled
             if not was_cancelled:
                 await lock.release()
-        await nothing_left(server, key)
+        await assert_no_keys_left(server, key)
 
     run(main, server)
 
 
 def test_release_cancelled_at_each_iteration_still_releases(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
-        for count in TURNS:
+        for count in ITERATIONS:
             lock = Redisson(redis, key=f"{key}-{count}")
             assert await lock.acquire()
             task = asyncio.create_task(lock.release())
@@ -62,7 +66,7 @@ def test_release_cancelled_at_each_iteration_still_releases(run: Run, server: Se
             assert count == 0 or not lock.is_locked()
             if lock.is_locked():
                 await lock.release()
-        await nothing_left(server, key)
+        await assert_no_keys_left(server, key)
 
     run(main, server)
 
@@ -70,24 +74,24 @@ def test_release_cancelled_at_each_iteration_still_releases(run: Run, server: Se
 @pytest.mark.parametrize("between", [0, 1, 2, 5])
 def test_cancelled_twice(run: Run, any_server: Server, key: str, between: int) -> None:
     async def main(redis: Client) -> None:
-        async def whole(name: str) -> None:
+        async def hold(name: str) -> None:
             async with Redisson(redis, key=name):
                 await asyncio.sleep(60)
 
         for count in range(20):
-            task = asyncio.create_task(whole(f"{key}-{count}"))
+            task = asyncio.create_task(hold(f"{key}-{count}"))
             await iterations(count)
             task.cancel()
             await iterations(between)
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
-        await nothing_left(any_server, key)
+        await assert_no_keys_left(any_server, key)
 
     run(main, any_server)
 
 
-def test_a_cancellation_of_the_body_reaches_the_caller(run: Run, any_server: Server, key: str) -> None:
+def test_a_cancelled_block_releases_before_its_task_ends(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         entered = asyncio.Event()
 
@@ -110,13 +114,13 @@ def test_waiters_cancelled_anywhere_leave_the_others_in_order(run: Run, any_serv
         holder = Redisson(redis, key=key)
         assert await holder.acquire()
 
-        async def one(number: int) -> None:
+        async def use(number: int) -> None:
             async with Redisson(redis, key=key, retry_count=None):
                 order.append(number)
 
         tasks = []
         for number in range(30):
-            tasks.append(asyncio.create_task(one(number)))
+            tasks.append(asyncio.create_task(use(number)))
             await iterations(1)
         for number in (0, 1, 7, 15, 28, 29):
             assert await cancelled(tasks[number])
@@ -144,7 +148,7 @@ def test_all_waiters_cancelled_while_another_process_holds(run: Run, any_server:
 
 
 def test_all_tasks_cancelled_while_connecting(run: Run, any_server: Server, key: str) -> None:
-    """Our own dial is among asyncio.all_tasks(); whoever waits on is served all the same."""
+    """The package's connecting task is in asyncio.all_tasks() too. Later callers still get a connection."""
 
     async def main(redis: Client) -> None:
         me = asyncio.current_task()
@@ -166,7 +170,7 @@ def test_all_tasks_cancelled_while_connecting(run: Run, any_server: Server, key:
     run(main, any_server)
 
 
-def test_what_a_thread_has_opened_is_closed_where_the_cancel_comes_just_after_it() -> None:
+def test_a_connection_from_a_thread_is_closed_if_its_receiver_is_cancelled() -> None:
     closed: list[str] = []
 
     async def main() -> None:
@@ -183,9 +187,11 @@ def test_what_a_thread_has_opened_is_closed_where_the_cancel_comes_just_after_it
     assert closed == ["connection"]
 
 
-def test_a_coroutine_closed_while_it_waits_or_holds(run: Run, any_server: Server, key: str) -> None:
+def test_a_coroutine_that_is_closed_or_dropped_while_acquiring_leaves_no_key(
+    run: Run, any_server: Server, key: str
+) -> None:
     async def main(redis: Client) -> None:
-        async def whole(name: str) -> None:
+        async def hold(name: str) -> None:
             async with Redisson(redis, key=name):
                 await asyncio.sleep(60)
 
@@ -194,13 +200,13 @@ def test_a_coroutine_closed_while_it_waits_or_holds(run: Run, any_server: Server
             return future
 
         await connect_locks(redis)
-        waiting = whole(f"{key}-waiting")
+        waiting = hold(f"{key}-waiting")
         step(waiting)
         waiting.close()
-        dropped = whole(f"{key}-dropped")
+        dropped = hold(f"{key}-dropped")
         step(dropped)
         del dropped
-        await nothing_left(any_server, key)
+        await assert_no_keys_left(any_server, key)
 
     run(main, any_server)
 
@@ -268,5 +274,5 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2], int(sys.argv[3])))
 @pytest.mark.slow
 @pytest.mark.parametrize("waiters", [1000, pytest.param(10_000, marks=pytest.mark.exact)])
 def test_thousands_of_cancelled_waiters_leave_nothing(any_server: Server, key: str, waiters: int) -> None:
-    # Without -X dev, which logs each iteration that is slow: ten thousand tasks make some.
+    # Run without -X dev, which would log the slow loop iterations that ten thousand tasks cause.
     run_clean(MANY, any_server.port, key, waiters, flags=("-W", "error"), timeout=120)

@@ -1,4 +1,4 @@
-"""Fencing numbers: who has the lock later has the higher one, and the recipe loses no update."""
+"""Fencing tokens: a later holder gets a higher token, and the documented recipe loses no update."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ from aioredlock_c.sync import Lock as SyncLock
 
 RECIPE = Path(__file__).resolve().parents[3] / "docs/recipes/fencing.py"
 
-# ---- the recipe, by processes that are suspended at a step ----
+# ---- the recipe, with processes that are suspended between its steps ----
 
-# Runs the recipe, and stops before a `change`: 0 shows the number, 1 writes; -1: nowhere. `spoil` is pairs of texts,
-# of which the second takes the place of the first.
+# Runs the recipe, and stops before its call of `change` number `stop`: 0 stores the token, 1 writes the balance, and
+# -1 never stops. `edits` holds pairs of a text in the recipe and its replacement.
 SUSPENDED = """
 import os, signal, sys
 source = open(sys.argv[2]).read()
-stop, spoil = int(sys.argv[3]), sys.argv[4:]
-for right, wrong in zip(spoil[::2], spoil[1::2]):
+stop, edits = int(sys.argv[3]), sys.argv[4:]
+for right, wrong in zip(edits[::2], edits[1::2]):
     assert right in source
     source = source.replace(right, wrong)
 globals()["__name__"] = "recipe"
@@ -59,8 +59,8 @@ asyncio.run(main(int(sys.argv[1])))
 class Bank:
     """An account with a balance of 100, and processes that deposit."""
 
-    def __init__(self, server: Server, folder: Path, *spoil: str) -> None:
-        self.server, self._spoil = server, spoil
+    def __init__(self, server: Server, folder: Path, *edits: str) -> None:
+        self.server, self._edits = server, edits
         self._environment = environment(REDIS_URL=server.url, BANK=str(folder / "bank.db"))
         self._db = sqlite3.connect(folder / "bank.db", isolation_level=None)
         self._db.execute(
@@ -73,8 +73,8 @@ class Bank:
         return int(self._db.execute("SELECT balance FROM account").fetchone()[0])
 
     def deposits(self, amount: int, stop: int = -1) -> subprocess.Popen[bytes]:
-        """Returns when the process has ended or stopped."""
-        command = [sys.executable, "-c", SUSPENDED, str(amount), str(RECIPE), str(stop), *self._spoil]
+        """Start a process that deposits, and return when it has exited or stopped."""
+        command = [sys.executable, "-c", SUSPENDED, str(amount), str(RECIPE), str(stop), *self._edits]
         process = subprocess.Popen(command, env=self._environment, stderr=subprocess.DEVNULL)
         if stop < 0:
             process.wait(20)
@@ -83,13 +83,13 @@ class Bank:
         return process
 
     def suspended(self, amount: int, stop: int) -> subprocess.Popen[bytes]:
-        """One that has stopped for longer than its lease."""
+        """Start a process that stops, and delete its key as if the lease had expired."""
         process = self.deposits(amount, stop)
         self.server.admin().delete("account-17")
         return process
 
 
-def goes_on(process: subprocess.Popen[bytes]) -> int:
+def resume(process: subprocess.Popen[bytes]) -> int:
     process.send_signal(signal.SIGCONT)
     return process.wait(20)
 
@@ -103,26 +103,26 @@ def bank(any_server: Server, tmp_path: Path) -> Bank:
 @pytest.mark.slow
 @pytest.mark.parametrize("stop", [0, 1])
 @pytest.mark.mutual_exclusion
-def test_who_was_suspended_changes_nothing(bank: Bank, stop: int) -> None:
+def test_a_suspended_holder_cannot_write_after_its_successor(bank: Bank, stop: int) -> None:
     slow = bank.suspended(10, stop)
     assert bank.deposits(5).returncode == 0
-    assert goes_on(slow) == 1
+    assert resume(slow) == 1
     assert bank.balance == 105
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stop", [0, 1])
 @pytest.mark.mutual_exclusion
-def test_who_wakes_while_the_next_one_works_changes_nothing(bank: Bank, stop: int) -> None:
+def test_a_suspended_holder_cannot_write_during_its_successors_hold(bank: Bank, stop: int) -> None:
     slow = bank.suspended(10, stop)
-    rightful = bank.deposits(5, 1)
-    assert goes_on(slow) == 1
-    assert goes_on(rightful) == 0
+    successor = bank.deposits(5, 1)
+    assert resume(slow) == 1
+    assert resume(successor) == 0
     assert bank.balance == 105
 
 
-# As the only write: nobody has shown the row a number when the suspended one wakes.
-WELL_KNOWN = [
+# The well-known variant with one UPDATE: the row has no newer token yet when the suspended process resumes.
+SINGLE_UPDATE = [
     'change("UPDATE account SET fence = ? WHERE id = 17 AND fence < ?", number, number)',
     "pass",
     'SET balance = ? WHERE id = 17 AND fence = ?", balance + amount, number)',
@@ -132,28 +132,28 @@ WELL_KNOWN = [
 
 @pytest.mark.slow
 def test_the_well_known_single_update_loses_a_deposit(any_server: Server, tmp_path: Path) -> None:
-    """So these schedules find a recipe that is wrong."""
-    bank = Bank(any_server, tmp_path, *WELL_KNOWN)
-    slow, rightful = bank.suspended(10, 0), bank.deposits(5, 0)
-    goes_on(slow)
+    """This shows that the schedules above can detect a wrong recipe."""
+    bank = Bank(any_server, tmp_path, *SINGLE_UPDATE)
+    slow, successor = bank.suspended(10, 0), bank.deposits(5, 0)
+    resume(slow)
     assert bank.balance == 110
-    assert goes_on(rightful) == 0
+    assert resume(successor) == 0
     assert bank.balance == 105
 
 
-# ---- the numbers ----
+# ---- the tokens ----
 
 
-class Drawn(NamedTuple):
+class Sample(NamedTuple):
     begin: float
     end: float
     number: int
 
 
-def misordered(drawn: list[Drawn]) -> list[Drawn]:
-    """The judge: what began after another had ended has a higher number."""
-    highest, found, ended = 0, [], sorted(drawn, key=lambda each: each.end)
-    for each in sorted(drawn, key=lambda each: each.begin):
+def misordered(samples: list[Sample]) -> list[Sample]:
+    """Return the samples whose token is not above that of every call that had ended before they began."""
+    highest, found, ended = 0, [], sorted(samples, key=lambda each: each.end)
+    for each in sorted(samples, key=lambda each: each.begin):
         while ended[0].end < each.begin:
             highest = max(highest, ended.pop(0).number)
         if each.number <= highest:
@@ -161,7 +161,7 @@ def misordered(drawn: list[Drawn]) -> list[Drawn]:
     return found
 
 
-# A server whose clock the test moves: so many seconds stand in a file.
+# A preloaded library that shifts the server's wall clock by the number of seconds in a file.
 CLOCK = """
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -203,7 +203,7 @@ int gettimeofday(struct timeval *restrict t, void *restrict zone)
 
 
 class Clock:
-    """Of a server that is started with this environment."""
+    """Controls the wall clock of a server that is started with `environment`."""
 
     def __init__(self, folder: Path) -> None:
         (folder / "clock.c").write_text(CLOCK)
@@ -214,61 +214,61 @@ class Clock:
         self.environment = {**os.environ, "LD_PRELOAD": str(library), "MOVED": str(self._file)}
 
     def move(self, seconds: int) -> None:
-        """To so far from the right time."""
+        """Set the offset from the real time."""
         with self._file.open("r+b") as file:
             file.write(seconds.to_bytes(8, sys.byteorder, signed=True))
 
 
-async def draw(clients: list[Any], key: str, fault: Any, count: int) -> list[Drawn]:
-    """Tasks of several clients draw a number in each hold; a fault happens 20 times meanwhile."""
-    drawn: list[Drawn] = []
-    going_on = True
+async def collect_tokens(clients: list[Any], key: str, fault: Any, count: int) -> list[Sample]:
+    """Call fence() in each hold, from tasks of several clients, and inject the fault 20 times meanwhile."""
+    samples: list[Sample] = []
+    running = True
     time = asyncio.get_running_loop().time
 
     async def work(client: Any) -> None:
-        while going_on:  # before Python 3.12 asyncio.wait_for, which the client uses, may swallow the cancel
+        while running:  # before Python 3.12 asyncio.wait_for, which the client uses, may swallow the cancel
             with suppress(LockLostError, redis.exceptions.ConnectionError):
                 async with Lock(client, key, raise_on_release_error=False) as lock:
                     begin, number = time(), await lock.fence()
-                    drawn.append(Drawn(begin, time(), number))
+                    samples.append(Sample(begin, time(), number))
 
     tasks = [asyncio.create_task(work(client)) for client in clients * 3]
     for _ in range(20):
-        goal = len(drawn) + count // 20
-        await aeventually(lambda: len(drawn) >= goal)  # noqa: B023
+        goal = len(samples) + count // 20
+        await aeventually(lambda: len(samples) >= goal)  # noqa: B023
         fault()
-    going_on = False
+    running = False
     for task in tasks:
         task.cancel()
     await asyncio.wait(tasks)
-    return drawn
+    return samples
 
 
-async def misordered_under(server: Server, clock: Clock, key: str, fault: str) -> list[Drawn]:
-    """What is out of order under one kind of fault."""
-    dice = random.Random(fault)
+async def misordered_under(server: Server, clock: Clock, key: str, fault: str) -> list[Sample]:
+    """Return the samples that are out of order under this fault."""
+    rng = random.Random(fault)
     with proxy_before(server) as proxy:
 
-        def happen() -> None:
+        def inject() -> None:
             if "cut" in fault:
                 proxy.cut()
             if "flush" in fault:
                 server.admin().flushall()
             if "clock" in fault:
-                clock.move(dice.randint(-3600, 3600))
+                clock.move(rng.randint(-3600, 3600))
             if "delete" in fault:
                 server.admin().delete(key)
 
         async with via(proxy) as one, via(proxy) as two, via(server) as three:
-            drawn = await draw([one, two, three], key, happen, 400)
+            samples = await collect_tokens([one, two, three], key, inject, 400)
     clock.move(0)
-    assert len({each.number for each in drawn}) > 300
-    return misordered(drawn)
+    assert len({each.number for each in samples}) > 300
+    return misordered(samples)
 
 
 @pytest.fixture(scope="module")
-def moved(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Clock]]:
-    """A server, and its clock."""
+def server_with_clock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Clock]]:
+    """Yield a server and its adjustable clock."""
     clock = Clock(tmp_path_factory.mktemp("clock"))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(servers, "_plain_environment", lambda: clock.environment)
@@ -279,23 +279,23 @@ def moved(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Cl
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["cut", "flush", "cut and delete, clock moved"])
 @pytest.mark.mutual_exclusion
-def test_who_comes_later_has_a_higher_number(
-    run: Run, moved: tuple[Server, Clock], key: str, fault: str
+def test_a_later_holder_gets_a_higher_token(
+    run: Run, server_with_clock: tuple[Server, Clock], key: str, fault: str
 ) -> None:
-    assert run(lambda: misordered_under(*moved, key, fault)) == []
+    assert run(lambda: misordered_under(*server_with_clock, key, fault)) == []
 
 
 @pytest.mark.slow
-def test_not_where_the_data_are_gone_and_the_clock_was_set_back(
-    run: Run, moved: tuple[Server, Clock], key: str
+def test_tokens_can_decrease_after_data_loss_with_a_clock_set_back(
+    run: Run, server_with_clock: tuple[Server, Clock], key: str
 ) -> None:
-    """What "Fencing" says; and the judge finds it."""
-    assert run(lambda: misordered_under(*moved, key, "flush, clock moved"))
+    """This is a documented limitation. It also shows that `misordered` can detect a violation."""
+    assert run(lambda: misordered_under(*server_with_clock, key, "flush, clock moved"))
 
 
 @pytest.mark.wall_clock
-def test_a_number_that_comes_after_a_hand_off_is_none(run: Run, any_server: Server, key: str) -> None:
-    """The next task has the same token: the server takes the late question for its own."""
+def test_a_token_that_arrives_after_a_hand_off_is_discarded(run: Run, any_server: Server, key: str) -> None:
+    """A local hand-off keeps the lock's token, so the server accepts the former holder's late command."""
 
     async def main(client: Client) -> None:
         first, second = Lock(client, key), Lock(client, key)
@@ -314,14 +314,14 @@ def test_a_number_that_comes_after_a_hand_off_is_none(run: Run, any_server: Serv
     run(main, any_server)
 
 
-def test_the_number_is_kept_for_a_day_after_the_clock_has_passed_it(
+def test_the_token_is_kept_for_a_day_after_the_clock_has_passed_it(
     run: Run, any_server: Server, key: str
 ) -> None:
     async def main(client: Client) -> None:
         async with Lock(client, key) as lock:
             number = await lock.fence()
             assert 86_390_000 < await client.pttl(f"{key}:arl-fence") <= 86_400_000
-            ahead = number + 3_600_000_000  # drawn when the clock was an hour ahead
+            ahead = number + 3_600_000_000  # as if issued while the clock was an hour ahead
             await client.set(f"{key}:arl-fence", ahead)
             assert [await lock.fence(), await lock.fence()] == [ahead + 1, ahead + 2]
             assert 89_990_000 < await client.pttl(f"{key}:arl-fence") <= 90_000_000
@@ -330,9 +330,7 @@ def test_the_number_is_kept_for_a_day_after_the_clock_has_passed_it(
 
 
 @pytest.mark.parametrize(("how", "reason"), [("taken", "taken"), ("deleted", "deleted"), ("a list", None)])
-def test_a_loss_that_nobody_knows_of_yet_is_told(
-    run: Run, any_server: Server, key: str, how: str, reason: str | None
-) -> None:
+def test_fence_detects_a_loss(run: Run, any_server: Server, key: str, how: str, reason: str | None) -> None:
     async def main(client: Client) -> None:
         lock = Lock(client, key)
         await lock.acquire()
@@ -344,7 +342,7 @@ def test_a_loss_that_nobody_knows_of_yet_is_told(
         with pytest.raises(redis.exceptions.RedisError) as raised:
             await lock.fence()
         assert getattr(raised.value, "reason", None) == reason
-        assert lock.is_locked() == (how == "a list")  # that the next renewal finds
+        assert lock.is_locked() == (how == "a list")  # only the next renewal detects a key of another type
         await client.delete(key)
         with suppress(redis.exceptions.LockError):
             await lock.release()
@@ -352,12 +350,12 @@ def test_a_loss_that_nobody_knows_of_yet_is_told(
     run(main, any_server)
 
 
-def test_who_holds_nothing_gets_none(run: Run, any_server: Server, key: str) -> None:
+def test_fence_raises_without_a_hold(run: Run, any_server: Server, key: str) -> None:
     async def main(client: Client) -> None:
         with pytest.raises(LockLostError, match="is not held"):
             await Lock(client, key).fence()
         lock = Lock(client, key)
-        await lock.acquire(token="mine")  # redis-py's own code serves it
+        await lock.acquire(token="mine")  # handled by redis-py's implementation
         with pytest.raises(LockLostError, match="is not held"):
             await lock.fence()
         await lock.release()
@@ -365,7 +363,7 @@ def test_who_holds_nothing_gets_none(run: Run, any_server: Server, key: str) -> 
     run(main, any_server)
 
 
-def test_a_label_that_is_set_late(
+def test_fence_works_after_a_late_label(
     run: Run, any_server: Server, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main(client: Client) -> None:
@@ -381,7 +379,7 @@ def test_a_label_that_is_set_late(
     run(main, any_server)
 
 
-def test_a_user_without_the_right(run: Run, any_server: Server, key: str) -> None:
+def test_fence_needs_the_acl_permission_for_time(run: Run, any_server: Server, key: str) -> None:
     """`time` is needed in addition to what locks need."""
     admin: Any = any_server.admin()
     admin.execute_command(
@@ -400,7 +398,7 @@ def test_a_user_without_the_right(run: Run, any_server: Server, key: str) -> Non
     admin.execute_command("ACL", "DELUSER", key)
 
 
-def test_both_classes_the_synchronous_lock_and_the_server_in_memory(
+def test_tokens_increase_across_lock_classes_and_on_the_testing_server(
     run: Run, any_server: Server, key: str
 ) -> None:
     async def main(client: Any) -> list[int]:

@@ -1,4 +1,4 @@
-"""A lease that was lost is known to be, once and for good: ensure_held(), release(), and one WARNING."""
+"""A loss is final. ensure_held() and release() raise, and one warning is logged."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ EX = 0.3
 
 
 @pytest.mark.wall_clock
-def test_ensure_held_asks_for_time_that_is_left(run: Run, any_server: Server, key: str) -> None:
+def test_ensure_held_checks_the_remaining_time(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key, ex=10) as lock:
             assert lock is not None
@@ -46,7 +46,7 @@ def test_ensure_held_asks_for_time_that_is_left(run: Run, any_server: Server, ke
 @pytest.mark.slow
 @pytest.mark.wall_clock
 def test_more_than_two_thirds_of_ex_fails_between_renewals(run: Run, any_server: Server, key: str) -> None:
-    """As the documentation says; less is certain at all times."""
+    """This is documented. A shorter time is always available."""
 
     async def main(redis: Client) -> None:
         ex = 6.0
@@ -55,7 +55,7 @@ def test_more_than_two_thirds_of_ex_fails_between_renewals(run: Run, any_server:
             failed = 0
             end = time.monotonic() + 0.5 * ex
             while time.monotonic() < end:
-                lock.ensure_held(0.56 * ex)  # renewed at half of ex it would fail
+                lock.ensure_held(0.56 * ex)  # this would fail if renewals came at half of ex
                 try:
                     lock.ensure_held(0.9 * ex)
                 except LockLostError:
@@ -66,7 +66,7 @@ def test_more_than_two_thirds_of_ex_fails_between_renewals(run: Run, any_server:
     run(main, any_server)
 
 
-def test_ensure_held_where_nothing_is_held(run: Run, any_server: Server, key: str) -> None:
+def test_ensure_held_raises_without_a_hold(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
         with pytest.raises(LockLostError, match=f"{key}.*not held"):
@@ -80,7 +80,7 @@ def test_ensure_held_where_nothing_is_held(run: Run, any_server: Server, key: st
                 lock.ensure_held(*arguments)
         held_by_another(any_server, key)
         assert await lock.acquire(blocking=False) is False
-        with pytest.raises(LockNotOwnedError):  # what it derives from
+        with pytest.raises(LockNotOwnedError):  # the base class of LockLostError
             lock.ensure_held()
         free(any_server, key)
 
@@ -102,12 +102,12 @@ def test_ensure_held_does_no_io_and_waits_for_nothing(run: Run, any_server: Serv
         with proxy_before(any_server) as proxy:
             async with via(proxy) as client, Redisson(client, key=key, ex=10) as lock:
                 assert lock is not None
-                asked = len(proxy.requests)
+                sent = len(proxy.requests)
                 proxy.hold_requests = True
                 for _ in range(1000):
                     lock.ensure_held(5)
                 await iterations(5)
-                assert len(proxy.requests) == asked
+                assert len(proxy.requests) == sent
                 proxy.hold_requests = False
 
     run(main)
@@ -117,13 +117,13 @@ def test_ensure_held_does_no_io_and_waits_for_nothing(run: Run, any_server: Serv
 
 
 @pytest.mark.wall_clock
-def test_what_others_do_to_the_key_is_told_within_a_renewal(
+def test_a_deletion_is_reported_within_one_renewal_interval(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """At the latest after ex / 3 + 0.1 s, whenever within the interval it was done."""
+    """The report takes at most ex / 3 + 0.1 s, wherever in the renewal interval the key is deleted."""
     ex = 0.6
 
-    async def one(redis: Client, number: int) -> float:
+    async def time_to_report(redis: Client, number: int) -> float:
         moments: list[float] = []
         name = f"{key}-{number}"
         async with Redisson(redis, key=name, ex=ex, on_lost=lambda *_: moments.append(time.monotonic())):
@@ -135,7 +135,7 @@ def test_what_others_do_to_the_key_is_told_within_a_renewal(
 
     async def main(redis: Client) -> None:
         for _ in range(10):  # a busy machine may be late
-            delays = await asyncio.gather(*(one(redis, number) for number in range(8)))
+            delays = await asyncio.gather(*(time_to_report(redis, number) for number in range(8)))
             assert max(delays) > 0.02, delays
             if max(delays) < ex / 3 + 0.1:
                 return
@@ -155,11 +155,11 @@ async def by_a_flush(server: Server, lock: Redisson) -> None:
     await aeventually(lambda: not lock.is_locked(), 2)
 
 
-async def by_time(server: Server, lock: Redisson) -> None:
+async def by_expiry(server: Server, lock: Redisson) -> None:
     outlive(lock)
 
 
-async def by_time_seen_by_the_loop(server: Server, lock: Redisson) -> None:
+async def by_expiry_seen_by_the_loop(server: Server, lock: Redisson) -> None:
     outlive(lock)
     await iterations(5)
 
@@ -170,13 +170,13 @@ async def by_an_extension(server: Server, lock: Redisson) -> None:
         await lock.extend(5)
 
 
-LOSSES = [by_overwriting, by_a_flush, by_time, by_time_seen_by_the_loop, by_an_extension]
+LOSSES = [by_overwriting, by_a_flush, by_expiry, by_expiry_seen_by_the_loop, by_an_extension]
 Losing = Callable[[Server, Redisson], Awaitable[None]]
 
 
 @pytest.mark.parametrize("losing", LOSSES)
 @pytest.mark.wall_clock
-def test_one_warning_for_each_loss_and_it_is_final(
+def test_a_loss_is_logged_once_and_is_final(
     run: Run, any_server: Server, key: str, losing: Losing, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(redis: Client) -> None:
@@ -184,7 +184,7 @@ def test_one_warning_for_each_loss_and_it_is_final(
             assert lock is not None
             token = lock.uuid()
             await losing(any_server, lock)
-            # The server says again what it said before: nothing revives the lease.
+            # Restoring the key with the same token does not revive the hold.
             any_server.admin().set(on_server(key), token, px=60_000)
             for _ in range(40):
                 assert not lock.is_locked() and lock.remaining() == 0.0
@@ -205,7 +205,7 @@ def test_one_warning_for_each_loss_and_it_is_final(
 
 @pytest.mark.parametrize("losing", LOSSES)
 @pytest.mark.wall_clock
-def test_release_after_a_loss_raises_and_the_object_is_free(
+def test_release_after_a_loss_raises_and_the_object_is_reusable(
     run: Run, any_server: Server, key: str, losing: Losing
 ) -> None:
     async def main(redis: Client) -> None:
@@ -229,7 +229,7 @@ def test_release_after_a_loss_raises_and_the_object_is_free(
 def test_a_loss_first_seen_by_the_release(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """By time, or by the server's "no": release() raises; what the clock had ended before is logged as well."""
+    """release() raises after an expiry and after a takeover. Only the expiry is also logged."""
 
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, ex=EX, stall_limit=0)
@@ -249,7 +249,7 @@ def test_a_loss_first_seen_by_the_release(
     assert len(told(caplog)) == 1
 
 
-@pytest.mark.parametrize("losing", ["by time", "by the server"])
+@pytest.mark.parametrize("losing", ["by expiry", "by the server"])
 @pytest.mark.wall_clock
 def test_a_loss_first_seen_at_the_exit(
     run: Run, any_server: Server, key: str, losing: str, caplog: pytest.LogCaptureFixture
@@ -257,7 +257,7 @@ def test_a_loss_first_seen_at_the_exit(
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key, ex=EX, stall_limit=0) as lock:
             assert lock is not None
-            if losing == "by time":
+            if losing == "by expiry":
                 outlive(lock)
             else:
                 held_by_another(any_server, key)
@@ -267,17 +267,17 @@ def test_a_loss_first_seen_at_the_exit(
     how = (
         "its lease expired before it could be renewed. "
         f"Look for blocking code or an outage, or use a lease longer than {EX:g} s"
-        if losing == "by time"
+        if losing == "by expiry"
         else "somebody else has taken it"
     )
     assert told(caplog) == [f"lock '{key}' was lost: {how}"]
 
 
 @pytest.mark.wall_clock
-def test_a_server_that_vanishes(
+def test_an_outage_ends_the_hold_exactly_at_the_end_of_its_lease(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Lost when the lease ends, not before; a server that is back a moment later changes nothing."""
+    """The hold is not lost before its lease ends, and stays lost when the server returns."""
 
     async def main() -> None:
         with proxy_before(any_server) as proxy:

@@ -1,6 +1,6 @@
-"""Nothing stays behind: neither objects nor bytes nor references, whatever way a lock went.
+"""Locks leak no objects, bytes or references, however they end.
 
-The counts are taken in processes of their own and judged by several rounds: what grows with each is a leak.
+Memory is measured in a separate process over several rounds. Only growth in every round counts as a leak.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from support.waiting import aeventually, iterations
 
 from aioredlock_c import Redisson
 
-HEAD = """
+PROGRAM = """
 import asyncio, gc, sys
 import redis.asyncio
 from aioredlock_c import Redisson
@@ -28,7 +28,7 @@ from benchmarks.memory import malloced
 
 port, key, job, rounds, each = int(sys.argv[1]), sys.argv[2], sys.argv[3], int(sys.argv[4]), int(sys.argv[5])
 TASKS = 50
-BRISK = {"sleeptime_l": 0, "sleeptime_h": 0}
+NO_DELAY = {"sleeptime_l": 0, "sleeptime_h": 0}
 
 async def pairs(client, number):
     for _ in range(each // TASKS):
@@ -41,15 +41,15 @@ async def one_object(client, number):
         assert await lock.acquire()
         await lock.release()
 
-async def handed_on(client, number):
+async def hand_offs(client, number):
     for _ in range(each // TASKS):
-        async with Redisson(client, key=f"{key}-{number % 5}", retry_count=None, **BRISK):
+        async with Redisson(client, key=f"{key}-{number % 5}", retry_count=None, **NO_DELAY):
             await asyncio.sleep(0)
 
 async def failures(client, number):
     for _ in range(each // TASKS):
         assert await Redisson(client, key=f"{key}-busy-{number}").acquire(blocking=False) is False
-        async with Redisson(client, key=f"{key}-busy-{number}", retry_count=1, **BRISK) as lock:
+        async with Redisson(client, key=f"{key}-busy-{number}", retry_count=1, **NO_DELAY) as lock:
             assert lock is None
         try:
             await Redisson(client, key=f"{key}-{number}").release()
@@ -82,7 +82,7 @@ async def extensions(client, number):
 async def main():
     import logging, warnings
     logging.disable(logging.WARNING)
-    warnings.simplefilter("ignore", ResourceWarning)  # a lock got before the cancellation is collected held
+    warnings.simplefilter("ignore", ResourceWarning)  # a lock acquired before the cancellation is never released
     # Few connections: the client's pool would grow with each round.
     pool = redis.asyncio.BlockingConnectionPool(port=port, max_connections=4, timeout=60)
     client = redis.asyncio.Redis(connection_pool=pool)
@@ -97,12 +97,12 @@ async def main():
         for _ in range(5):
             await asyncio.sleep(0.02)
             gc.collect()
-        # Not the resident memory: whole pages come and go by chance.
+        # Resident memory is no measure here, because it varies by whole pages.
         figures.append((sys.getallocatedblocks(), len(gc.get_objects()), malloced()))
     await client.delete(*names)
     await client.aclose()
     steps = [(b[0] - a[0], b[1] - a[1], b[2] - a[2]) for a, b in zip(figures[1:], figures[2:])]
-    # Each round by itself may find a cache grown; a leak shows in all of them.
+    # A cache may grow in any single round, but a leak shows in every round.
     assert min(step[0] for step in steps) < each / 20, steps
     assert min(step[1] for step in steps) < each / 20, steps
     assert min(step[2] for step in steps) < each * 4, steps
@@ -118,22 +118,22 @@ asyncio.run(main())
     [
         ("pairs", 5, 5_000),
         ("one_object", 5, 5_000),
-        ("handed_on", 5, 2_500),
+        ("hand_offs", 5, 2_500),
         ("failures", 5, 1_500),
         ("cancellations", 5, 2_500),
         ("extensions", 5, 1_500),
     ],
 )
-def test_rounds_leave_nothing_behind(any_server: Server, key: str, job: str, rounds: int, each: int) -> None:
+def test_repeated_use_leaks_no_memory(any_server: Server, key: str, job: str, rounds: int, each: int) -> None:
     # Without -X dev: asyncio in debug mode keeps and logs far more than it does in use.
-    run_clean(HEAD, any_server.port, key, job, rounds, each, flags=("-W", "error"), timeout=120)
+    run_clean(PROGRAM, any_server.port, key, job, rounds, each, flags=("-W", "error"), timeout=120)
 
 
 class Bag:
-    """Something that can be weakly referenced."""
+    """An object that supports weak references."""
 
 
-def test_a_lock_keeps_and_lets_go_of_its_arguments(run: Run, any_server: Server, key: str) -> None:
+def test_a_lock_leaks_no_reference_to_its_arguments(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         bag = Bag()
         before = sys.getrefcount(bag), sys.getrefcount(redis)
@@ -157,7 +157,7 @@ def test_a_lock_keeps_and_lets_go_of_its_arguments(run: Run, any_server: Server,
 def test_results_are_not_leaked(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
-        # Of immortal objects the count says nothing; the lock itself and exceptions are counted.
+        # The other results are immortal objects, so only references to the lock can be counted.
         before = sys.getrefcount(lock)
         for _ in range(50):
             async with lock as entered:
@@ -172,7 +172,7 @@ def test_results_are_not_leaked(run: Run, any_server: Server, key: str) -> None:
     run(main, any_server)
 
 
-def test_arguments_refused_are_let_go(any_server: Server) -> None:
+def test_a_failed_constructor_leaks_no_reference(any_server: Server) -> None:
     client = Client(port=1)
     bag = Bag()
     before = sys.getrefcount(bag), sys.getrefcount(client)
@@ -202,11 +202,11 @@ def test_cycles_through_a_lock_are_collected(run: Run, any_server: Server, key: 
             if used:
                 async with lock:
                     pass
-            gone = weakref.ref(bag), weakref.ref(lock)
+            references = weakref.ref(bag), weakref.ref(lock)
             del bag, lock
             await iterations(2)
             gc.collect()
-            assert gone[0]() is None and gone[1]() is None
+            assert references[0]() is None and references[1]() is None
 
     run(main, any_server)
 
@@ -226,19 +226,21 @@ def test_a_held_lock_in_a_cycle_is_released(run: Run, any_server: Server, key: s
 
 
 @pytest.mark.portable
-def test_a_held_lock_that_is_collected_lets_the_next_in(run: Run, any_server: Server, key: str) -> None:
+def test_a_held_lock_that_is_collected_passes_to_the_next_waiter(
+    run: Run, any_server: Server, key: str
+) -> None:
     async def main(redis: Client) -> None:
         lock: Redisson | None = Redisson(redis, key=key)
         assert lock is not None and await lock.acquire()
-        following = Redisson(redis, key=key, retry_count=None)
-        waiting = asyncio.create_task(following.acquire())
+        successor = Redisson(redis, key=key, retry_count=None)
+        waiting = asyncio.create_task(successor.acquire())
         await iterations(3)
         with pytest.warns(ResourceWarning, match=key):
             lock = None
             gc.collect()
         assert await asyncio.wait_for(waiting, 5) is True
-        assert value_of(any_server, key) == following.uuid()
-        await following.release()
+        assert value_of(any_server, key) == successor.uuid()
+        await successor.release()
 
     run(main, any_server)
 
@@ -252,7 +254,7 @@ def test_a_task_that_waits_keeps_its_lock_alive(run: Run, any_server: Server, ke
             gc.collect()
         assert not task.done()
         free(any_server, key)
-        with pytest.warns(ResourceWarning, match=key):  # got, and nobody has the object any more
+        with pytest.warns(ResourceWarning, match=key):  # acquired, and the object is unreachable
             assert await task is True
             del task
             gc.collect()

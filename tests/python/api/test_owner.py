@@ -21,7 +21,7 @@ from aioredlock_c.__main__ import main as command
 
 @pytest.mark.parametrize("kind", [Lock, Redisson])
 @pytest.mark.parametrize("label", [None, "billing"])
-def test_a_holder_is_shown(
+def test_owner_and_who_name_the_holder(
     run: Run,
     any_server: Server,
     key: str,
@@ -49,14 +49,14 @@ def test_a_holder_is_shown(
     run(main, any_server)
 
 
-@pytest.mark.parametrize("how", [None, CLOSE])
+@pytest.mark.parametrize("fault", [None, CLOSE])
 @pytest.mark.wall_clock
-def test_a_question_over_a_dead_connection_is_asked_again(run: Run, how: object) -> None:
-    """The client itself does not: it has no retries. how: None: the connection is silent."""
+def test_a_query_on_a_dead_connection_is_retried(run: Run, fault: object) -> None:
+    """The client has no retries of its own. With `fault` None, the server does not reply."""
 
     def answer(asked: Asked) -> object:
         if len(server.of(asked.verb)) % 2:
-            return how
+            return fault
         return b":-2\r\n" if asked.verb == "PTTL" else b"$-1\r\n"
 
     async def main() -> None:
@@ -70,12 +70,12 @@ def test_a_question_over_a_dead_connection_is_asked_again(run: Run, how: object)
         run(main)
 
 
-def test_a_silent_server_is_not_asked_for_long_again(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked = []
+def test_the_retry_after_a_timeout_has_a_short_timeout(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    sent = []
 
     async def execute(*words: object) -> int:
-        asked.append(words)
-        if len(asked) == 1:
+        sent.append(words)
+        if len(sent) == 1:
             raise redis.exceptions.TimeoutError("of the client")
         silence: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         return await silence
@@ -83,28 +83,28 @@ def test_a_silent_server_is_not_asked_for_long_again(run: Run, monkeypatch: pyte
     async def main() -> None:
         with pytest.raises(redis.exceptions.TimeoutError, match="did not answer in time.*socket_timeout"):
             await Lock(Relay(execute), "no1").locked()
-        assert len(asked) == 2
+        assert len(sent) == 2
 
     monkeypatch.setattr("aioredlock_c._queries.request.RETRY_TIMEOUT", 0.01)
     run(main)
 
 
-def test_a_task_of_the_client_that_passes_its_error_on_goes_on(run: Run) -> None:
+def test_a_client_task_survives_passing_its_exception_to_a_query(run: Run) -> None:
     async def main() -> None:
-        questions: asyncio.Queue[asyncio.Future[int]] = asyncio.Queue()
+        queries_sent: asyncio.Queue[asyncio.Future[int]] = asyncio.Queue()
 
         async def read() -> None:
             while True:
-                answer = await questions.get()
+                reply = await queries_sent.get()
                 try:
                     raise ConnectionError("cut")
                 except ConnectionError as error:
-                    answer.set_exception(error)
+                    reply.set_exception(error)
 
         async def execute(*words: object) -> int:
-            answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-            questions.put_nowait(answer)
-            return await answer
+            reply: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+            queries_sent.put_nowait(reply)
+            return await reply
 
         reading = asyncio.create_task(read())
         for _ in range(2):
@@ -116,24 +116,24 @@ def test_a_task_of_the_client_that_passes_its_error_on_goes_on(run: Run) -> None
 
 
 @pytest.mark.parametrize("label", ["", "two words", "line\n", "x" * 200])
-def test_a_label_that_cannot_be(label: str) -> None:
+def test_an_invalid_label_is_refused(label: str) -> None:
     with pytest.raises(ValueError, match="label"):
         label_locks(label)
 
 
 @pytest.mark.parametrize(
-    ("url", "said"),
+    ("url", "expected"),
     [
         ("redis://:sesame@127.0.0.1:{port}", "redis://127.0.0.1:{port}: ConnectionError"),
         ("localhost:{port}", "--url: "),
     ],
 )
-def test_a_url_that_leads_nowhere_is_one_line_without_the_password(url: str, said: str, capsys) -> None:
+def test_a_bad_url_gives_one_line_without_the_password(url: str, expected: str, capsys) -> None:
     port = free_port()
     with pytest.raises(SystemExit) as ended:
         command(["who", "nightly", "--url", url.format(port=port)])
     assert ended.value.code == 2
     text = capsys.readouterr().err
-    assert text.startswith(said.format(port=port))
+    assert text.startswith(expected.format(port=port))
     assert len(text.splitlines()) == 1
     assert "sesame" not in text

@@ -1,4 +1,4 @@
-"""What the package exports."""
+"""The public names of the package."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MEMBERS = [
 ]
 
 
-def test_what_is_exported() -> None:
+def test_the_public_names_are_exported() -> None:
     assert set(aioredlock_c.__all__) >= EXPORTS
     for name in aioredlock_c.__all__:
         assert hasattr(aioredlock_c, name), name
@@ -39,7 +39,7 @@ def test_what_is_exported() -> None:
     assert EXPORTS <= set(namespace)
 
 
-def test_the_errors_fit_redis_pys() -> None:
+def test_the_exceptions_derive_from_those_of_redis_py() -> None:
     assert aioredlock_c.LockNotOwnedError is redis.exceptions.LockNotOwnedError
     assert issubclass(aioredlock_c.LockNotAcquiredError, redis.exceptions.LockError)
     assert issubclass(aioredlock_c.LockLostError, redis.exceptions.LockNotOwnedError)
@@ -52,7 +52,7 @@ def test_types_are_shipped() -> None:
     assert (package / "_core.pyi").exists()
 
 
-def test_the_type_shows_where_it_is_from() -> None:
+def test_redisson_has_its_public_module_and_name() -> None:
     assert aioredlock_c.Redisson.__module__ == "aioredlock_c"
     assert aioredlock_c.Redisson.__name__ == aioredlock_c.Redisson.__qualname__ == "Redisson"
 

@@ -1,4 +1,4 @@
-"""Giving the lock back, lengthening the lease, and using one object again."""
+"""Releasing and extending a lock, and reusing its object."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from aioredlock_c import Lock, LockNotOwnedError, Redisson
 pytestmark = pytest.mark.portable
 
 
-def test_release_of_what_is_not_held(run: Run, any_server: Server, key: str) -> None:
+def test_release_without_a_hold_raises(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
         with pytest.raises(LockNotOwnedError, match=key):
@@ -30,8 +30,10 @@ def test_release_of_what_is_not_held(run: Run, any_server: Server, key: str) -> 
     run(main, any_server)
 
 
-def test_a_lock_that_another_program_has_taken(run: Run, any_server: Server, key: str) -> None:
-    """As with redis-py's class: who is told the token may extend and release."""
+def test_an_assigned_token_controls_the_lock_of_another_process(
+    run: Run, any_server: Server, key: str
+) -> None:
+    """As with redis-py's lock, any process that knows the token can extend and release."""
 
     async def main(redis: Client) -> None:
         await redis.set(key, "theirs", px=9000)
@@ -45,7 +47,7 @@ def test_a_lock_that_another_program_has_taken(run: Run, any_server: Server, key
     run(main, any_server)
 
 
-def test_release_answered_no(run: Run, server: Server, key: str) -> None:
+def test_release_after_a_takeover_raises_and_spares_the_key(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
         assert await lock.acquire()
@@ -59,7 +61,7 @@ def test_release_answered_no(run: Run, server: Server, key: str) -> None:
     run(main, server)
 
 
-def test_a_body_that_releases_by_itself_may_be_left(run: Run, any_server: Server, key: str) -> None:
+def test_a_block_may_release_before_its_exit(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key) as lock:
             assert lock is not None
@@ -69,7 +71,7 @@ def test_a_body_that_releases_by_itself_may_be_left(run: Run, any_server: Server
     run(main, any_server)
 
 
-def test_belief_is_dropped_before_the_release_is_sent(run: Run, any_server: Server, key: str) -> None:
+def test_the_hold_ends_before_the_release_is_sent(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
         assert await lock.acquire()
@@ -98,8 +100,8 @@ def test_extend_lengthens_and_never_shortens(run: Run, server: Server, key: str)
     run(main, server)
 
 
-def test_a_lock_with_a_token_of_the_users(run: Run, any_server: Server, key: str) -> None:
-    """redis-py's own code serves it, which knows no timedelta."""
+def test_a_lock_with_a_user_token_accepts_timedelta(run: Run, any_server: Server, key: str) -> None:
+    """redis-py's implementation handles such a lock, and it does not accept timedelta itself."""
     admin, second = any_server.admin(), timedelta(seconds=1)
 
     async def main(redis: Client) -> None:
@@ -113,7 +115,7 @@ def test_a_lock_with_a_token_of_the_users(run: Run, any_server: Server, key: str
     run(main, any_server)
 
 
-def test_extend_of_what_is_not_held(run: Run, server: Server, key: str) -> None:
+def test_extend_without_a_hold_raises(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
         with pytest.raises(LockNotOwnedError, match=key):
@@ -128,7 +130,7 @@ def test_extend_of_what_is_not_held(run: Run, server: Server, key: str) -> None:
     run(main, server)
 
 
-def test_extend_released_meanwhile(run: Run, any_server: Server, key: str) -> None:
+def test_extend_raises_if_the_lock_is_released_meanwhile(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
         assert await lock.acquire()
@@ -141,14 +143,14 @@ def test_extend_released_meanwhile(run: Run, any_server: Server, key: str) -> No
     run(main, any_server)
 
 
-def test_used_again_and_again_with_fresh_tokens(run: Run, any_server: Server, key: str) -> None:
+def test_a_reused_object_gets_a_new_token_each_time(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock, tokens = Redisson(redis, key=key), set()
         for _ in range(500):
             async with lock as entered:
                 assert entered is lock
                 tokens.add(lock.uuid())
-            assert lock.uuid() in tokens  # the last lease's
+            assert lock.uuid() in tokens  # the token of the last hold
         assert value_of(any_server, key) is None
         for _ in range(500):
             assert await lock.acquire()
@@ -204,7 +206,9 @@ def test_a_second_entry_while_acquiring_raises_and_harms_nothing(
 
 
 @pytest.mark.wall_clock
-def test_the_body_stays_entered_though_the_lease_is_lost(run: Run, any_server: Server, key: str) -> None:
+def test_an_object_stays_in_use_after_a_loss_until_its_block_ends(
+    run: Run, any_server: Server, key: str
+) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, ex=0.3)
         async with lock:
@@ -212,7 +216,7 @@ def test_the_body_stays_entered_though_the_lease_is_lost(run: Run, any_server: S
             await aeventually(lambda: not lock.is_locked())
             with pytest.raises(RuntimeError, match="in use"):
                 await lock.acquire()
-        assert await lock.acquire() is True  # left: it may be entered again
+        assert await lock.acquire() is True  # the block has ended
         free(any_server, key)
         await aeventually(lambda: not lock.is_locked())
         assert await lock.acquire() is True  # after acquire() a lost lease ends the hold
@@ -222,7 +226,7 @@ def test_the_body_stays_entered_though_the_lease_is_lost(run: Run, any_server: S
 
 
 @pytest.mark.wall_clock
-def test_repr_of_a_held_lock(run: Run, any_server: Server, key: str) -> None:
+def test_repr_shows_the_state_and_the_remaining_time(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
         async with lock:

@@ -129,7 +129,7 @@ def test_a_block_ends_the_hold_that_it_has_acquired_again(form, key, thread_loca
     form.run(main)
 
 
-def test_entries_without_an_exit_do_not_pile_up(form, key):
+def test_entries_without_an_exit_do_not_accumulate(form, key):
     async def main(client):
         lock = form.Lock(client, key)
         for _ in range(3 * MAX_LEFT_BEHIND):
@@ -203,7 +203,7 @@ def test_a_fixture_ends_the_hold_that_its_test_has_acquired_again(form, key, sam
     form.run(main)
 
 
-def test_an_exit_that_only_calls_release_leaves_no_pile(form, key):
+def test_an_exit_that_only_calls_release_accumulates_no_holds(form, key):
     class Own(form.Lock):
         def __exit__(self, *arguments):
             self.release()

@@ -1,4 +1,4 @@
-"""Threads that share locks, in a program of their own: a mistake ends the process. Also without the GIL."""
+"""Threads share locks, also without the GIL. A separate process runs them, because a bug would crash it."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import pytest
 from support.programs import run_program
 from support.servers import Server
 
-# Threads have locks acquired on a loop that is busy, look at them, and drop them while they are held. Each of them runs
-# loops of its own, too, uses synchronous locks, and forks.
+# Each thread acquires locks on a busy event loop, reads their state, and drops them while they are held. It also runs
+# its own loops, uses synchronous locks, and forks.
 PROGRAM = """
 import asyncio, logging, os, sys, warnings
 
@@ -18,8 +18,8 @@ from aioredlock_c import Lock, stats, sync
 
 HOST, PORT, KEY, ROUNDS = sys.argv[1], int(sys.argv[2]), sys.argv[3], int(sys.argv[4])
 logging.disable()
-warnings.simplefilter("ignore", ResourceWarning)  # of what is dropped
-warnings.simplefilter("ignore", DeprecationWarning)  # of forks beside threads
+warnings.simplefilter("ignore", ResourceWarning)  # about the dropped locks
+warnings.simplefilter("ignore", DeprecationWarning)  # about forking with threads
 blocking = redis.Redis(host=HOST, port=PORT)
 inside = []
 
@@ -73,8 +73,8 @@ print("with the GIL" if getattr(sys, "_is_gil_enabled", lambda: True)() else "wi
 @pytest.mark.mutual_exclusion
 def test_threads_share_locks(any_server: Server, key: str) -> None:
     free = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))
-    said = run_program(
+    result = run_program(
         PROGRAM, any_server.host, any_server.port, key, 50 if free else 1, flags=(), timeout=200
     )
     expected = "without the GIL\n" if free else "with the GIL\n"
-    assert (said.returncode, said.stdout, said.stderr) == (0, expected, "")
+    assert (result.returncode, result.stdout, result.stderr) == (0, expected, "")

@@ -1,4 +1,4 @@
-"""What type checkers know of locks. `make lint` checks this file strictly: it refuses an ignore that is not needed."""
+"""The public types. `make lint` checks this file strictly, so an unneeded `type: ignore` fails too."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 else:
 
     def assert_type(value: Any, kind: Any) -> None:
-        """As the one of Python 3.11."""
+        """Do nothing, like typing.assert_type of Python 3.11."""
 
 
 CLIENT = Redis(port=1)
@@ -45,7 +45,7 @@ def test_a_subclass_has_arguments_of_its_own() -> None:
         Job(key=3)  # type: ignore[call-arg]
 
 
-def test_what_async_with_gives() -> None:
+def test_async_with_has_the_right_result_type() -> None:
     async def main() -> None:
         async with Redisson(CLIENT, required=True) as entered:
             entered.ensure_held()
@@ -57,9 +57,9 @@ def test_what_async_with_gives() -> None:
     assert callable(main)
 
 
-def test_a_lock_made_by_the_client_is_ours_after_a_look() -> None:
+def test_isinstance_narrows_the_result_of_client_lock() -> None:
     lock = CLIENT.lock("k", lock_class=Lock)
-    assert isinstance(lock, Lock)  # redis-py says that it is its own
+    assert isinstance(lock, Lock)  # redis-py's annotation names its own class
     assert_type(lock.remaining(), float)
 
 
@@ -69,7 +69,7 @@ def test_the_reason_of_a_loss_is_one_of_five() -> None:
     assert_type(LockLostError().reason, Literal["expired", "limit", "refused", "deleted", "taken"] | None)
 
 
-def test_a_url_is_no_client() -> None:
+def test_a_url_is_not_a_client() -> None:
     with pytest.raises(TypeError):
         Lock("redis://localhost", "k")  # type: ignore[arg-type]
     with pytest.raises(TypeError):

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from api.test_redis_pys_own import CLOCK, NO_EXPIRY, RENEWED, fetch
+from api.test_redis_py_suite import CLOCK, NO_EXPIRY, RENEWED, fetch
 from support.programs import environment
 from support.servers import Server
 

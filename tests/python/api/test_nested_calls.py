@@ -1,4 +1,4 @@
-"""User code that runs within a call of ours: nested runs of the loop, callbacks, finalizers, properties."""
+"""Application code that runs inside a call of the package: nested loop runs, finalizers and properties."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from aioredlock_c import Lock, Redisson, stats
 
 
 class NestableLoop(asyncio.SelectorEventLoop):
-    """A nested run may have done what the outer one had begun to count."""
+    """Tolerates a nested run that has consumed the callbacks that the outer run had counted."""
 
     def _run_once(self) -> None:
         with contextlib.suppress(IndexError):
@@ -39,7 +39,7 @@ def run_nestable(main: Coroutine[Any, Any, None]) -> None:
 
 
 def run_nested(work: Coroutine[Any, Any, Any]) -> Any:
-    """Runs a coroutine to its end within a task, as nest_asyncio, Jupyter and debuggers do."""
+    """Run a coroutine to completion inside a task, as nest_asyncio, Jupyter and debuggers do."""
     loop: Any = asyncio.get_running_loop()
     outer = asyncio.current_task()
     inner = loop.create_task(work)
@@ -52,7 +52,7 @@ def run_nested(work: Coroutine[Any, Any, Any]) -> Any:
     return inner.result()
 
 
-async def take_and_leave(redis: Client, *keys: str) -> None:
+async def acquire_and_release(redis: Client, *keys: str) -> None:
     for key in keys:
         async with Lock(redis, key, blocking_timeout=5):
             pass
@@ -61,34 +61,34 @@ async def take_and_leave(redis: Client, *keys: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("waits", [False, True], ids=["free", "waited for"])
 @pytest.mark.wall_clock
-def test_a_nested_run_in_the_body_of_a_lock_that_was_just_granted(
+def test_a_nested_run_in_the_block_of_a_lock_that_was_just_granted(
     any_server: Server, key: str, waits: bool
 ) -> None:
     async def main() -> None:
         async with client_of(any_server) as redis:
-            await take_and_leave(redis, key)
+            await acquire_and_release(redis, key)
             if waits:
                 held_by_another(any_server, key)
                 asyncio.get_running_loop().call_later(0.1, free, any_server, key)
             async with Redisson(redis, key=key, ex=2, retry_count=None) as lock:
-                run_nested(take_and_leave(redis, f"{key}-2", f"{key}-3"))
+                run_nested(acquire_and_release(redis, f"{key}-2", f"{key}-3"))
                 assert lock.is_locked()
-                run_nested(asyncio.sleep(2.5))  # beyond the lease: it is renewed
+                run_nested(asyncio.sleep(2.5))  # longer than the lease, so the lock must be renewed
                 lock.ensure_held()
             assert value_of(any_server, key) is None
-            await take_and_leave(redis, key)
+            await acquire_and_release(redis, key)
 
     run_nestable(main())
 
 
 @pytest.mark.parametrize("tls", [False, True], ids=["tcp", "tls"])
 @pytest.mark.parametrize("task", ["_CTask", "_PyTask"][: 2 if sys.version_info < (3, 14) else 1])
-def test_a_nested_run_in_each_of_many_bodies_that_are_granted_at_once(
+def test_a_nested_run_in_each_of_many_blocks_that_are_granted_at_once(
     any_server: Server, key: str, task: str, tls: bool, tmp_path: Path
 ) -> None:
-    async def one(redis: Client, number: int) -> None:
+    async def use(redis: Client, number: int) -> None:
         async with Lock(redis, f"{key}-{number}"):
-            run_nested(take_and_leave(redis, f"{key}-in-{number}"))
+            run_nested(acquire_and_release(redis, f"{key}-in-{number}"))
 
     async def main() -> None:
         make: Any = getattr(asyncio.tasks, task)
@@ -99,8 +99,8 @@ def test_a_nested_run_in_each_of_many_bodies_that_are_granted_at_once(
         if tls:
             where = {"host": NAME, "port": proxy.port, "ssl": True, "ssl_ca_certs": str(authority)}
         redis = Client(**where)
-        await asyncio.gather(*(one(redis, number) for number in range(20)))
-        await take_and_leave(redis, key)
+        await asyncio.gather(*(use(redis, number) for number in range(20)))
+        await acquire_and_release(redis, key)
         await close_client(redis)
 
     proxy, authority = relay(any_server.host, any_server.port, tmp_path)
@@ -140,17 +140,17 @@ asyncio.run(main())
 @pytest.mark.parametrize("package", ["nest_asyncio", "nest_asyncio2"])
 def test_packages_that_nest_runs_of_the_loop(any_server: Server, key: str, package: str) -> None:
     pytest.importorskip(package)
-    said = run_program(NESTED, package, any_server.host, any_server.port, key, flags=(), timeout=20)
-    assert (said.returncode, said.stdout) == (0, "nested\nTrue\n" * 2), said.stderr
+    result = run_program(NESTED, package, any_server.host, any_server.port, key, flags=(), timeout=20)
+    assert (result.returncode, result.stdout) == (0, "nested\nTrue\n" * 2), result.stderr
 
 
 @pytest.mark.parametrize("way", ["send", "throw", "close", "await"])
-def test_a_running_call_cannot_be_driven_again(any_server: Server, key: str, way: str) -> None:
-    """A call reads the client's pool, which may be a property of the user's."""
+def test_a_running_coroutine_cannot_be_resumed_from_within(any_server: Server, key: str, way: str) -> None:
+    """An acquire reads the client's pool, which may be a property that runs application code."""
     seen: list[str] = []
     calls: list[Any] = []
 
-    class Poking(redis.asyncio.Redis):
+    class ReenteringClient(redis.asyncio.Redis):
         @property
         def connection_pool(self) -> Any:
             if calls:
@@ -168,7 +168,7 @@ def test_a_running_call_cannot_be_driven_again(any_server: Server, key: str, way
             self._pool = pool
 
     async def main() -> None:
-        client = Poking(host=any_server.host, port=any_server.port)
+        client = ReenteringClient(host=any_server.host, port=any_server.port)
         lock = Redisson(client, key=key)
         calls.append(lock.__aenter__())
         assert await calls[0] is lock
@@ -197,7 +197,7 @@ def test_a_finalizer_of_a_carried_object_may_use_the_lock(run: Run, any_server: 
             lock.carry = 1
             assert seen and seen[0][0] is True
             assert lock.carry is None
-        await take_and_leave(redis, key)
+        await acquire_and_release(redis, key)
 
     run(main, any_server)
 

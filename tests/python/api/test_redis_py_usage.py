@@ -1,4 +1,4 @@
-"""What programs do with redis-py's asyncio lock, done with ours: nothing to be changed but the class."""
+"""Code that was written for redis-py's asyncio lock works with Lock after changing only the class."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_tasks_take_turns_with_one_object(run: Run, any_server: Server, key: str
     async def main(client: Client) -> None:
         lock, inside, most = Lock(client, key), [0], [0]
 
-        async def with_body() -> None:
+        async def by_block() -> None:
             async with lock as entered:
                 assert entered is lock
                 await work()
@@ -47,13 +47,13 @@ def test_tasks_take_turns_with_one_object(run: Run, any_server: Server, key: str
             assert await lock.acquire(blocking=False) is False
             inside[0] -= 1
 
-        await asyncio.gather(*(each() for each in (with_body, by_calls) * 10))
+        await asyncio.gather(*(each() for each in (by_block, by_calls) * 10))
         assert most == [1] and lock.local.token is None
 
     run(main, any_server)
 
 
-def test_a_task_that_waits_for_itself(
+def test_a_self_deadlock_raises_or_is_logged(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(client: Client) -> None:
@@ -69,10 +69,10 @@ def test_a_task_that_waits_for_itself(
         with pytest.raises(RuntimeError, match="already held by the current task, which would wait forever"):
             await lock.acquire()
         assert told(caplog) == []
-        waiting = asyncio.create_task(lock.acquire())  # another task may
+        waiting = asyncio.create_task(lock.acquire())  # another task may wait
         assert (
             await other.acquire(blocking_timeout=0.05) is False
-        )  # another object may be released by somebody else
+        )  # another task might release the first object in time
         assert told(caplog) == [
             f"lock {key!r} is already held by the current task, which is waiting for it again. "
             "The lock is not reentrant: release it first, or use RLock with the same client in both places"
@@ -85,8 +85,8 @@ def test_a_task_that_waits_for_itself(
 
 
 @pytest.mark.wall_clock
-def test_who_has_lost_it_leaves_the_next_one_alone(run: Run, any_server: Server, key: str) -> None:
-    """redis-py's release() would release what another task has by the same object."""
+def test_a_former_holder_does_not_affect_the_next_holder(run: Run, any_server: Server, key: str) -> None:
+    """redis-py's release() would release the hold that another task has through the same object."""
 
     async def main(client: Client) -> None:
         lock, taken, done = Lock(client, key, timeout=0.1), asyncio.Event(), asyncio.Event()
@@ -130,8 +130,8 @@ def test_who_has_lost_it_leaves_the_next_one_alone(run: Run, any_server: Server,
 # ---- subclasses and patches ----
 
 
-class Noting(Lock):
-    """Each method is overridden, as programs do it for a log or a renewal task."""
+class Recording(Lock):
+    """Overrides each method, as applications do for logging or for a renewal task."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -151,42 +151,42 @@ class Noting(Lock):
 
 
 @pytest.mark.wall_clock
-def test_async_with_calls_what_a_subclass_overrides(run: Run, any_server: Server, key: str) -> None:
-    class Asking(Lock):
-        asked = 0
+def test_async_with_calls_overridden_methods(run: Run, any_server: Server, key: str) -> None:
+    class Counting(Lock):
+        attempts = 0
 
         async def do_acquire(self, token: str | bytes) -> bool:
-            self.asked += 1
+            self.attempts += 1
             return await super().do_acquire(token)
 
     async def main(client: Client) -> None:
-        async with Noting(client, key, timeout=5) as lock:
+        async with Recording(client, key, timeout=5) as lock:
             assert lock.calls == ["acquire"] and await lock.owned()
             with pytest.raises(LockNotAcquiredError):
-                await Noting(client, key, blocking=False).__aenter__()
+                await Recording(client, key, blocking=False).__aenter__()
         assert lock.calls == ["acquire", "release", "do_release"] and not await lock.locked()
         with pytest.raises(LockLostError, match="the body has ended"):
-            async with Noting(client, key):
+            async with Recording(client, key):
                 await client.delete(key)
         with pytest.raises(KeyError):
-            async with Noting(client, key):
+            async with Recording(client, key):
                 await client.delete(key)
                 raise KeyError
         if sys.version_info >= (3, 11):
             with pytest.raises(
                 LockLostError, match="deleted on the server. Look for a forced release.*failover$"
             ):
-                async with Noting(client, key, timeout=0.3, renew=True, on_lost="cancel"):
+                async with Recording(client, key, timeout=0.3, renew=True, on_lost="cancel"):
                     await client.delete(key)
                     await asyncio.sleep(10)
-        async with Asking(client, key, timeout=5) as asking:
-            assert asking.asked == 1 and await asking.owned()
-        assert not await asking.locked()
+        async with Counting(client, key, timeout=5) as counting:
+            assert counting.attempts == 1 and await counting.owned()
+        assert not await counting.locked()
 
     run(main, any_server)
 
 
-def test_async_with_calls_what_a_test_has_patched(
+def test_async_with_calls_patched_methods(
     run: Run, any_server: Server, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def nothing(self: Any = None) -> bool:
@@ -213,7 +213,7 @@ def test_async_with_calls_what_a_test_has_patched(
 # ---- never released ----
 
 
-def test_a_lock_with_a_timeout_stays_when_it_is_forgotten(
+def test_a_timed_lock_keeps_its_key_when_it_is_collected(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(client: Client) -> None:
@@ -230,13 +230,13 @@ def test_a_lock_with_a_timeout_stays_when_it_is_forgotten(
         assert [f"{key}-2" in text for text in told(caplog)] == [True]
         lock = Lock(client, key, timeout=30)
         assert await lock.acquire()
-        await aclose(client)  # asked to release what is held
+        await aclose(client)  # aclose() releases timed locks too
         assert not any_server.admin().exists(key)
 
     run(main, any_server)
 
 
-def test_it_outlives_the_loop_and_is_released_on_the_next(
+def test_a_timed_lock_outlives_its_loop_and_is_released_on_the_next(
     loop_kind: str, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     admin = any_server.admin()
@@ -259,7 +259,7 @@ def test_it_outlives_the_loop_and_is_released_on_the_next(
 # ---- the other methods ----
 
 
-def test_released_and_taken_again_in_the_body(run: Run, any_server: Server, key: str) -> None:
+def test_a_block_can_release_and_acquire_again(run: Run, any_server: Server, key: str) -> None:
     async def main(client: Client) -> None:
         async with Lock(client, key) as lock:
             await lock.release()
@@ -277,12 +277,12 @@ def test_released_and_taken_again_in_the_body(run: Run, any_server: Server, key:
     run(main, any_server)
 
 
-def test_a_heartbeat_of_a_lock_that_is_renewed_anyway(run: Run, any_server: Server, key: str) -> None:
+def test_extend_and_reacquire_do_not_lengthen_a_renewed_lock(run: Run, any_server: Server, key: str) -> None:
     async def main(client: Client) -> None:
         async with Lock(client, key) as lock:
             for _ in range(3):
                 assert await lock.extend(60) is True and await lock.reacquire() is True
-            assert await client.pttl(key) <= 10_000  # it does not add up
+            assert await client.pttl(key) <= 10_000  # the extensions do not accumulate
             await client.delete(key)
             with pytest.raises(LockLostError):
                 await lock.reacquire()
@@ -310,9 +310,9 @@ def test_a_cancelled_acquire_with_a_token_leaves_no_key(run: Run, any_server: Se
         with proxy_before(any_server) as proxy:
             async with via(proxy) as client:
                 await client.ping()
-                for turns in range(1, 9):
+                for count in range(1, 9):
                     task = asyncio.create_task(Lock(client, key, timeout=60).acquire(token="mine"))
-                    await iterations(turns)
+                    await iterations(count)
                     task.cancel()
                     if (await asyncio.gather(task, return_exceptions=True))[0] is not True:
                         assert not any_server.admin().exists(key)
@@ -322,14 +322,14 @@ def test_a_cancelled_acquire_with_a_token_leaves_no_key(run: Run, any_server: Se
 
 
 @pytest.mark.parametrize("name", ["jöb", "jöb".encode("latin-1")], ids=["text", "bytes"])
-def test_the_key_is_written_as_the_client_writes_it(
+def test_the_name_is_encoded_with_the_clients_encoding(
     run: Run, any_server: Server, key: str, name: str | bytes
 ) -> None:
     async def main(client: Client) -> None:
-        whole = f"{key}-{name}" if isinstance(name, str) else key.encode() + name
-        async with Lock(client, whole) as lock:
-            assert await redis.asyncio.lock.Lock(client, whole).locked() and await lock.owned()
-            assert await redis.asyncio.lock.Lock(client, whole, blocking=False).acquire() is False
+        full_name = f"{key}-{name}" if isinstance(name, str) else key.encode() + name
+        async with Lock(client, full_name) as lock:
+            assert await redis.asyncio.lock.Lock(client, full_name).locked() and await lock.owned()
+            assert await redis.asyncio.lock.Lock(client, full_name, blocking=False).acquire() is False
 
     run(main, any_server, encoding="latin-1")
 
@@ -348,12 +348,12 @@ def test_the_log_says_once_that_older_processes_write_other_keys(
     run(main, any_server, encoding="latin2")
 
 
-# ---- the end of a body ----
+# ---- the end of a block ----
 
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
-def test_an_outage_at_the_end_of_the_body(
+def test_a_failed_release_is_logged_without_raise_on_release_error(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
@@ -368,7 +368,7 @@ def test_an_outage_at_the_end_of_the_body(
     run(main)
 
 
-def test_our_class_in_the_place_of_theirs(any_server: Server, key: str) -> None:
+def test_lock_can_be_patched_in_for_the_class_of_redis_py(any_server: Server, key: str) -> None:
     source = """
 import asyncio, sys
 import redis.asyncio, redis.asyncio.client, redis.asyncio.lock

@@ -1,4 +1,4 @@
-"""What the user's own program can do to a lock: exceptions at the worst place, other tasks, other threads."""
+"""Faults in the application: exceptions at awkward moments, unusual tasks, and calls from other threads."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ from aioredlock_c import Redisson
 pytestmark = pytest.mark.portable
 
 
-# ---- what ends the loop is raised in the very step that was given the lock ----
+# ---- exceptions in the task step that receives the lock ----
 
 FATAL: dict[str, type[BaseException]] = {"interrupt": KeyboardInterrupt, "exit": SystemExit}
 
 
 @pytest.mark.parametrize("kind", list(FATAL))
-@pytest.mark.parametrize("waits", [False, True], ids=["from the server", "handed on"])
-def test_what_ends_the_loop_goes_through_and_the_lock_is_given_back(
+@pytest.mark.parametrize("waits", [False, True], ids=["from the server", "handed off"])
+def test_keyboard_interrupt_and_system_exit_propagate_and_release(
     loop_kind: str, any_server: Server, key: str, kind: str, waits: bool
 ) -> None:
     client = make_client(any_server)
     entered: list[int] = []
 
-    async def one(number: int) -> None:
+    async def use(number: int) -> None:
         async with Redisson(client, key=key, retry_count=None):
             entered.append(number)
             if number == 1:
@@ -46,8 +46,8 @@ def test_what_ends_the_loop_goes_through_and_the_lock_is_given_back(
             await asyncio.sleep(0.01)
 
     async def main() -> None:
-        # A task of its own: its step is the wake-up itself.
-        await asyncio.gather(*(one(number) for number in ((0, 1, 2) if waits else (1,))))
+        # Each caller is a separate task, so the wake-up runs its step directly.
+        await asyncio.gather(*(use(number) for number in ((0, 1, 2) if waits else (1,))))
 
     with pytest.raises(FATAL[kind]):
         run_on_loop(loop_kind, main)
@@ -61,39 +61,41 @@ def test_what_ends_the_loop_goes_through_and_the_lock_is_given_back(
     run_on_loop(loop_kind, again)
 
 
-def test_a_step_that_fails_ends_its_task_alone(run: Run, any_server: Server, key: str) -> None:
+def test_an_exception_after_a_hand_off_ends_only_its_own_task(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
-        told: list[dict[str, Any]] = []
-        asyncio.get_running_loop().set_exception_handler(lambda loop, context: told.append(context))
+        reported: list[dict[str, Any]] = []
+        asyncio.get_running_loop().set_exception_handler(lambda loop, context: reported.append(context))
 
-        async def one(number: int) -> int:
+        async def use(number: int) -> int:
             async with Redisson(redis, key=key, retry_count=None):
                 if number % 3 == 1:
                     raise ValueError(number)
                 return number
 
-        results = await asyncio.gather(*(one(number) for number in range(30)), return_exceptions=True)
+        results = await asyncio.gather(*(use(number) for number in range(30)), return_exceptions=True)
         assert [type(result) for result in results] == [int, ValueError, int] * 10
-        assert told == []
+        assert reported == []
         assert value_of(any_server, key) is None
 
     run(main, any_server)
 
 
-def test_a_done_callback_that_raises_is_told_and_harms_nobody(run: Run, any_server: Server, key: str) -> None:
+def test_an_exception_in_a_done_callback_goes_to_the_loops_handler(
+    run: Run, any_server: Server, key: str
+) -> None:
     async def main(redis: Client) -> None:
-        told: list[BaseException] = []
+        reported: list[BaseException] = []
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(lambda loop, context: told.append(context["exception"]))
+        loop.set_exception_handler(lambda loop, context: reported.append(context["exception"]))
         held = Redisson(redis, key=key)
         assert await held.acquire()
         waiter: Any = Redisson(redis, key=key, retry_count=None).__aenter__()
-        waiter.send(None)  # as a scheduler of its own would
+        waiter.send(None)  # as a custom scheduler would
         waiter.add_done_callback(lambda done: 1 / 0)
         other = asyncio.create_task(Redisson(redis, key=key + "-2").acquire())
         await held.release()
-        await aeventually(lambda: told)
-        assert [type(error) for error in told] == [ZeroDivisionError]
+        await aeventually(lambda: reported)
+        assert [type(error) for error in reported] == [ZeroDivisionError]
         assert await other is True
         with pytest.raises(StopIteration) as done:
             waiter.send(None)
@@ -104,11 +106,11 @@ def test_a_done_callback_that_raises_is_told_and_harms_nobody(run: Run, any_serv
     eventually(lambda: not keys_left(any_server, key))
 
 
-# ---- a log that raises ----
+# ---- a log handler that raises ----
 
 
-class Raises(logging.Handler):
-    """As a handler whose disk is full and that does not catch it."""
+class FailingHandler(logging.Handler):
+    """A handler that does not catch the error of a full disk."""
 
     def emit(self, record: logging.LogRecord) -> None:
         raise OSError("no space left for the log")
@@ -116,17 +118,17 @@ class Raises(logging.Handler):
 
 @pytest.fixture
 def broken_log() -> Any:
-    logger, handler = logging.getLogger("aioredlock_c"), Raises()
+    logger, handler = logging.getLogger("aioredlock_c"), FailingHandler()
     logger.addHandler(handler)
     yield handler
     logger.removeHandler(handler)
 
 
 @pytest.mark.wall_clock
-def test_a_log_handler_that_raises_costs_no_lock(
+def test_a_log_handler_that_raises_affects_no_lock(
     run: Run, any_server: Server, key: str, broken_log: logging.Handler
 ) -> None:
-    """The loss is to be logged just when others are to be woken."""
+    """The loss is logged in the same dispatch that wakes a waiter."""
     seen: list[str] = []
 
     async def main(redis: Client) -> None:
@@ -137,8 +139,8 @@ def test_a_log_handler_that_raises_costs_no_lock(
             assert lock is not None
             kept = Redisson(redis, key=f"{key}-kept", ex=1.5)
             assert await kept.acquire()
-            following = Redisson(redis, key=key, retry_count=None)
-            waits = asyncio.create_task(following.acquire())
+            successor = Redisson(redis, key=key, retry_count=None)
+            waits = asyncio.create_task(successor.acquire())
             await asyncio.sleep(0)
             free(any_server, key)
             await aeventually(lambda: not lock.is_locked())
@@ -147,21 +149,23 @@ def test_a_log_handler_that_raises_costs_no_lock(
             await aeventually(lambda: kept.remaining() > left)  # renewed
             assert value_of(any_server, kept.key) == kept.uuid()
             await kept.release()
-        await following.release()
+        await successor.release()
 
     run(main, any_server)
     assert seen and all("no space left" in text for text in seen)
 
 
-# ---- tasks that are not CPython's own in C ----
+# ---- tasks that are implemented in Python ----
 
 
 @pytest.mark.mutual_exclusion
-def test_tasks_in_python(run: Run, any_server: Server, key: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A task class in Python asks more of what it awaits than the one in C."""
+def test_locks_work_in_pure_python_tasks(
+    run: Run, any_server: Server, key: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The Python task class uses more of the future protocol than the C class does."""
     tasks_module: Any = asyncio.tasks
     task_class = tasks_module._PyTask
-    if sys.version_info >= (3, 14):  # where asyncio.timeout, which the client uses, knows only tasks in C
+    if sys.version_info >= (3, 14):  # there, the client's asyncio.timeout finds only C tasks
         of_c, of_python = tasks_module.current_task, tasks_module._py_current_task
         monkeypatch.setattr(tasks_module, "current_task", lambda loop=None: of_c(loop) or of_python(loop))
 
@@ -172,7 +176,7 @@ def test_tasks_in_python(run: Run, any_server: Server, key: str, monkeypatch: py
         loop, count = asyncio.get_running_loop(), 0
         loop.set_task_factory(factory)
 
-        async def one(lock: Redisson) -> None:
+        async def use(lock: Redisson) -> None:
             nonlocal count
             async with lock as entered:
                 assert entered is lock and value_of(any_server, key) == lock.uuid()
@@ -180,7 +184,7 @@ def test_tasks_in_python(run: Run, any_server: Server, key: str, monkeypatch: py
                 await asyncio.sleep(0)
                 count = seen + 1
 
-        tasks = [loop.create_task(one(Redisson(redis, key=key, retry_count=None))) for _ in range(20)]
+        tasks = [loop.create_task(use(Redisson(redis, key=key, retry_count=None))) for _ in range(20)]
         assert {type(task) for task in tasks} == {task_class}
         await asyncio.wait(tasks)
         assert [task.exception() for task in tasks] == [None] * 20 and count == 20
@@ -203,8 +207,8 @@ def test_tasks_in_python(run: Run, any_server: Server, key: str, monkeypatch: py
 # ---- other threads ----
 
 
-def elsewhere(body: Callable[[], object]) -> None:
-    """Runs it in a thread of its own, and hands on what it raises."""
+def run_in_thread(body: Callable[[], object]) -> None:
+    """Call the function on a new thread, and fail if it raises."""
     errors: list[BaseException] = []
 
     def guarded() -> None:
@@ -238,25 +242,25 @@ def test_a_held_lock_that_is_collected_on_another_thread(run: Run, any_server: S
 
 @pytest.mark.wall_clock
 def test_a_waiter_that_is_destroyed_on_another_thread(run: Run, any_server: Server, key: str) -> None:
-    """It leaves the queue, or passes on what it was given; the next one is served."""
+    """The waiter leaves the queue, or releases a lock that it was just handed. The next waiter acquires."""
 
     async def main(redis: Client) -> None:
-        for given in (False, True):
+        for handed_off in (False, True):
             held = Redisson(redis, key=key)
             assert await held.acquire()
             box: list[Any] = [Redisson(redis, key=key, retry_count=None).acquire()]
             box[0].send(None)
-            following = Redisson(redis, key=key, retry_count=None)
-            task = asyncio.create_task(following.acquire())
+            successor = Redisson(redis, key=key, retry_count=None)
+            task = asyncio.create_task(successor.acquire())
             await asyncio.sleep(0)
-            if given:
+            if handed_off:
                 await held.release()
-            elsewhere(box.clear)
-            if not given:
+            run_in_thread(box.clear)
+            if not handed_off:
                 await held.release()
             assert await asyncio.wait_for(task, 2) is True
-            assert value_of(any_server, key) == following.uuid()
-            await following.release()
+            assert value_of(any_server, key) == successor.uuid()
+            await successor.release()
 
     run(main, any_server)
 
@@ -270,14 +274,16 @@ def test_a_cycle_with_a_held_lock_is_collected_on_another_thread(
         assert await bag["lock"].acquire()
         del bag
         with pytest.warns(ResourceWarning, match=key):
-            elsewhere(gc.collect)
+            run_in_thread(gc.collect)
             await aeventually(lambda: value_of(any_server, key) is None)
 
     gc.collect()
     run(main, any_server)
 
 
-def test_the_client_goes_on_another_thread(loop_kind: str, any_server: Server, key: str) -> None:
+def test_a_client_collected_on_another_thread_closes_the_lock_connection(
+    loop_kind: str, any_server: Server, key: str
+) -> None:
     async def main() -> None:
         box = [make_client(any_server)]
         async with Redisson(box[0], key=key):
@@ -288,7 +294,7 @@ def test_the_client_goes_on_another_thread(loop_kind: str, any_server: Server, k
             box.clear()
             gc.collect()
 
-        elsewhere(drop)
+        run_in_thread(drop)
         await aeventually(lambda: not any_server.new_connections(), 3)
 
     run_on_loop(loop_kind, main)
@@ -296,20 +302,20 @@ def test_the_client_goes_on_another_thread(loop_kind: str, any_server: Server, k
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
-def test_looks_from_another_thread_do_no_harm(run: Run, any_server: Server, key: str) -> None:
-    """is_locked() and the like answer from any thread; to await belongs to the loop of the hold."""
+def test_other_threads_can_read_the_state_of_a_lock(run: Run, any_server: Server, key: str) -> None:
+    """is_locked() and similar methods work on any thread. Only awaiting is tied to the holder's loop."""
 
     async def main(redis: Client) -> None:
         stop = threading.Event()
         seen: set[bool] = set()
 
-        def look(lock: Redisson) -> None:
+        def read_state(lock: Redisson) -> None:
             while not stop.is_set():
                 seen.add(lock.is_locked())
                 assert lock.remaining() >= 0.0 and lock.uuid() and repr(lock)
 
         lock = Redisson(redis, key=key, ex=0.2)
-        threads = [threading.Thread(target=look, args=(lock,)) for _ in range(2)]
+        threads = [threading.Thread(target=read_state, args=(lock,)) for _ in range(2)]
         for thread in threads:
             thread.start()
         try:
@@ -326,7 +332,7 @@ def test_looks_from_another_thread_do_no_harm(run: Run, any_server: Server, key:
 
 
 def callers() -> list[str]:
-    """The names of the functions that called, up to `main`."""
+    """Return the names of the calling functions, up to `main`."""
     frame, names = sys._getframe(), [""]
     while names[-1] != "main" and len(names) < 100:
         frame = frame.f_back  # type: ignore[assignment]
@@ -334,30 +340,30 @@ def callers() -> list[str]:
     return names[1:]
 
 
-async def begun() -> list[str]:
+async def new_coroutine() -> list[str]:
     return callers()
 
 
-def begin_and_collect() -> Coroutine[Any, Any, list[str]]:
-    """Makes a coroutine; before CPython 3.12 a collection comes in the midst of it."""
+def create_during_collection() -> Coroutine[Any, Any, list[str]]:
+    """Create a coroutine. Before CPython 3.12, a garbage collection runs during its creation."""
     thresholds = gc.get_threshold()
     gc.set_threshold(1)
     gc.enable()
-    coroutine = begun()
+    coroutine = new_coroutine()
     gc.set_threshold(*thresholds)
     return coroutine
 
 
 @pytest.mark.wall_clock
-def test_a_collection_in_the_midst_of_a_call_leaves_its_frames_whole(
+def test_a_collection_during_coroutine_creation_leaves_the_stack_intact(
     run: Run, any_server: Server, key: str
 ) -> None:
-    """CPython 3.11 collects while it begins a coroutine: a loop in debug mode looks at the callers then."""
+    """CPython 3.11 can collect garbage while a frame is incomplete, and a loop in debug mode walks the stack."""
 
     async def main(redis: Client) -> None:
         loop = asyncio.get_running_loop()
         loop.set_debug(True)
-        gone: list[Any] = []
+        collected: list[Any] = []
         holder = Redisson(redis, key=key, ex=60)
         assert await holder.acquire()
         gc.collect()
@@ -368,11 +374,11 @@ def test_a_collection_in_the_midst_of_a_call_leaves_its_frames_whole(
         cycle: list[Any] = [held, lock.acquire()]
         cycle[1].send(None)
         cycle.append(cycle)
-        weakref.finalize(lock, gone.append, True)
+        weakref.finalize(lock, collected.append, True)
         del held, lock, cycle
-        coroutine = begin_and_collect()
-        assert gone or sys.version_info >= (3, 12)
-        assert await coroutine == ["begun", "main"]
+        coroutine = create_during_collection()
+        assert collected or sys.version_info >= (3, 12)
+        assert await coroutine == ["new_coroutine", "main"]
         gc.collect()
         await aeventually(lambda: value_of(any_server, f"{key}-held") is None)
         await holder.release()
@@ -383,41 +389,41 @@ def test_a_collection_in_the_midst_of_a_call_leaves_its_frames_whole(
 
 
 @pytest.mark.wall_clock
-def test_an_interrupt_while_the_loop_is_woken_costs_no_waiter(any_server, key, monkeypatch) -> None:
-    """A thread takes in that a lock is passed on, and cannot tell the loop.
+def test_an_interrupt_while_waking_the_loop_strands_no_waiter(any_server, key, monkeypatch) -> None:
+    """Another thread processes a hand-off, and its attempt to wake the loop is interrupted.
 
     On the main thread the interrupt would be raised later. No handler runs on other threads, so it is only reported.
     """
-    struck: list[object] = []
-    strikes = iter([True, True])
+    seen_in_thread: list[object] = []
+    interrupts = iter([True, True])
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
         call = loop.call_soon_threadsafe
 
-        def strike(*arguments: Any, **options: Any) -> Any:
-            if next(strikes, False):
+        def interrupt_twice(*arguments: Any, **options: Any) -> Any:
+            if next(interrupts, False):
                 raise KeyboardInterrupt
             return call(*arguments, **options)
 
         async with make_client(any_server) as redis:
             lost = Redisson(redis, key=f"{key}-lost", ex=0.2, stall_limit=0)
             held = [Redisson(redis, key=key, ex=6)]
-            following = Redisson(redis, key=key, ex=6, retry_count=None)
+            successor = Redisson(redis, key=key, ex=6, retry_count=None)
             assert await lost.acquire() and await held[0].acquire()
-            task = asyncio.create_task(following.acquire())
+            task = asyncio.create_task(successor.acquire())
             await asyncio.sleep(0.01)
-            loop.call_soon_threadsafe = strike  # type: ignore[method-assign,assignment]
+            loop.call_soon_threadsafe = interrupt_twice  # type: ignore[method-assign,assignment]
             with pytest.warns(ResourceWarning, match=key):
-                elsewhere(held.clear)
-            time.sleep(0.3)  # the lease of the other one ends: a look takes in all that happened
-            elsewhere(lambda: struck.append(lost.is_locked()))
+                run_in_thread(held.clear)
+            time.sleep(0.3)  # `lost` expires, so its is_locked() processes all pending events
+            run_in_thread(lambda: seen_in_thread.append(lost.is_locked()))
             assert await asyncio.wait_for(task, 2)
-            await following.release()
+            await successor.release()
 
-    monkeypatch.setattr("sys.unraisablehook", lambda event: struck.append(event.exc_type))
+    monkeypatch.setattr("sys.unraisablehook", lambda event: seen_in_thread.append(event.exc_type))
     asyncio.run(main())
-    assert False in struck and KeyboardInterrupt in struck and next(strikes, None) is None
+    assert False in seen_in_thread and KeyboardInterrupt in seen_in_thread and next(interrupts, None) is None
 
 
 # ---- how interpreters end ----
@@ -428,7 +434,7 @@ import redis.asyncio
 from aioredlock_c import Redisson
 logging.disable(logging.WARNING)  # "was never released"
 
-for seed in range(4):  # side by side: most of the time they wait
+for seed in range(4):  # in parallel, since they mostly wait
     if os.fork() == 0:
         break
 else:
