@@ -119,7 +119,7 @@ async def test_holder_survives_an_outage_within_its_lease(scene):
 @for_all_at_once
 @pytest.mark.slow
 @pytest.mark.wall_clock
-async def test_holder_gives_way_in_an_outage_beyond_its_lease(scene):
+async def test_holder_loses_the_lock_in_an_outage_beyond_its_lease(scene):
     errors = []
     async with SteppingProxy(scene.port) as proxy:
         scene.client = scene.new_client(port=proxy.port)

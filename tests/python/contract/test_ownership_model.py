@@ -40,7 +40,7 @@ class Acquisition:
 
 class Model:
     def __init__(self, scene, seed):
-        self.scene, self.dice, self.threaded = scene, random.Random(seed), scene.subject.threaded
+        self.scene, self.rng, self.threaded = scene, random.Random(seed), scene.subject.threaded
         self.is_plain = scene.subject.export == "Lock"
         self.is_reentrant = scene.subject.export not in ("Lock", "Semaphore")
         self.is_thread_local = self.is_plain and self.threaded and seed % 2 == 0
@@ -62,12 +62,12 @@ class Model:
     async def run(self):
         for _ in range(STEPS):
             steps = [self.enter] * 5 + [self.end] * 3 + [self.lose, self.ask] * 2 + [self.replace_actor]
-            step, actor = self.dice.choice(steps), self.dice.choice(self.actors)
+            step, actor = self.rng.choice(steps), self.rng.choice(self.actors)
             self.trace.append(f"{step.__name__} by {self.actors.index(actor)}")
             await step(actor)
             self.compare()
         while self.unfinished:
-            await self.end(self.dice.choice(self.actors))
+            await self.end(self.rng.choice(self.actors))
             self.compare()
         for actor in self.actors:
             await actor.end()
@@ -96,7 +96,7 @@ class Model:
             (self.is_thread_local or not self.threaded) and all(each.way in Block.GENERATORS for each in own)
         ):
             ways.append("acquire")
-        way, reenters = self.dice.choice(ways), self.is_reentrant and own
+        way, reenters = self.rng.choice(ways), self.is_reentrant and own
         self.trace[-1] += f" through {way}"
         grant = own[0].grant if reenters else object()
         if grant in self.lost:
@@ -146,13 +146,13 @@ class Model:
     async def end(self, actor):
         if not self.unfinished:
             return
-        chosen = self.dice.choice(self.unfinished)
+        chosen = self.rng.choice(self.unfinished)
         own, job = self.of(chosen.actor), chosen.end
         if chosen.way == "statement":
             chosen = [each for each in own if each.way == "statement"][-1]
         elif chosen.way == "acquire" and self.is_plain:
             actor = chosen.actor
-            if not self.threaded and self.dice.random() < 0.5:
+            if not self.threaded and self.rng.random() < 0.5:
                 job = (lambda: asyncio.shield(self.lock.release()),)
         self.trace[-1] += f" of {self.unfinished.index(chosen)} ({chosen.way})"
         with contextlib.nullcontext() if self.is_held(chosen) else pytest.raises(LockLostError):

@@ -1,4 +1,4 @@
-"""on_lost=callable: told by the loop, in the acquire's context, at most once for each hold."""
+"""An on_lost callback runs on the event loop, in the context of the acquire, at most once for each hold."""
 
 from __future__ import annotations
 
@@ -24,89 +24,91 @@ from support.waiting import aeventually, iterations
 from aioredlock_c import Lock, LockLostError, LockNotOwnedError, Redisson, aclose
 
 EX = 0.3
-Told = list[tuple[Redisson, LockLostError]]
+Calls = list[tuple[Redisson, LockLostError]]
 
 
-def teller() -> tuple[Told, Callable[[Redisson, LockLostError], None]]:
-    """A list, and a callable that notes in it what it is called with."""
-    told: Told = []
+def recorder() -> tuple[Calls, Callable[[Redisson, LockLostError], None]]:
+    """Return a list, and a callback that appends its arguments to that list."""
+    calls: Calls = []
 
     def on_lost(lock: Redisson, error: LockLostError) -> None:
-        told.append((lock, error))
+        calls.append((lock, error))
 
-    return told, on_lost
+    return calls, on_lost
 
 
 @pytest.mark.wall_clock
-def test_it_is_called_for_each_hold_of_one_object(run: Run, any_server: Server, key: str) -> None:
+def test_the_callback_runs_for_each_lost_hold_of_one_object(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
-        told, on_lost = teller()
+        calls, on_lost = recorder()
         lock = Redisson(redis, key=key, ex=EX, on_lost=on_lost, stall_limit=0)
         for count in (1, 2, 3):
             assert await lock.acquire()
             outlive(lock)
             assert not lock.is_locked()
             await iterations(3)
-            assert len(told) == count
+            assert len(calls) == count
         async with lock:
             pass
         await iterations(5)
-        assert len(told) == 3
+        assert len(calls) == 3
 
     run(main, any_server)
 
 
 @pytest.mark.parametrize(
-    "look", ["is_locked", "remaining", "ensure_held", "repr", "release", "extend", "exit"]
+    "method", ["is_locked", "remaining", "ensure_held", "repr", "release", "extend", "exit"]
 )
-def test_never_from_within_a_call(run: Run, any_server: Server, key: str, look: str) -> None:
-    """Whatever finds the lease over, the callable runs later, from the loop."""
+def test_the_callback_never_runs_inside_a_method_call(
+    run: Run, any_server: Server, key: str, method: str
+) -> None:
+    """Whichever method detects the expiry, the callback runs later, from the event loop."""
 
     async def main(redis: Client) -> None:
         inside = False
-        told: list[bool] = []
-        lock = Redisson(redis, key=key, ex=EX, on_lost=lambda *_: told.append(inside), stall_limit=0)
+        calls: list[bool] = []
+        lock = Redisson(redis, key=key, ex=EX, on_lost=lambda *_: calls.append(inside), stall_limit=0)
 
-        async def looking() -> None:
+        async def call_method() -> None:
             nonlocal inside
             inside = True
             try:
-                if look in ("release", "extend"):
-                    await (lock.release() if look == "release" else lock.extend(1))
-                elif look == "exit":
+                if method in ("release", "extend"):
+                    await (lock.release() if method == "release" else lock.extend(1))
+                elif method == "exit":
                     await lock.__aexit__(None, None, None)
                 else:
-                    repr(lock) if look == "repr" else getattr(lock, look)()
+                    repr(lock) if method == "repr" else getattr(lock, method)()
             except LockLostError:
                 pass
             inside = False
 
-        if look == "exit":
+        if method == "exit":
             await lock.__aenter__()
         else:
             assert await lock.acquire()
         outlive(lock)
-        await looking()
-        assert told == []
+        await call_method()
+        assert calls == []
         await iterations(5)
-        assert told == [False]
+        assert calls == [False]
 
     run(main, any_server)
 
 
 @pytest.mark.wall_clock
-def test_a_hold_left_between_the_loss_and_the_call_is_told_all_the_same(
+def test_the_callback_runs_even_if_the_hold_has_ended_meanwhile(
     run: Run, any_server: Server, key: str
 ) -> None:
     async def main(redis: Client) -> None:
-        told, on_lost = teller()
+        calls, on_lost = recorder()
         async with Redisson(redis, key=key, ex=EX, on_lost=on_lost, stall_limit=0) as lock:
             assert lock is not None
             outlive(lock)
             assert not lock.is_locked()
-        assert told == []
+        assert calls == []
         await iterations(3)
-        assert [item[0] for item in told] == [lock]
+        assert [item[0] for item in calls] == [lock]
 
         second = Redisson(redis, key=key, ex=EX, on_lost=on_lost, stall_limit=0)
         assert await second.acquire()
@@ -114,17 +116,17 @@ def test_a_hold_left_between_the_loss_and_the_call_is_told_all_the_same(
         assert not second.is_locked()
         assert await second.acquire()  # the same object holds again, and that hold is not lost
         await iterations(3)
-        assert [item[0] for item in told] == [lock, second]
+        assert [item[0] for item in calls] == [lock, second]
         await second.release()
         await iterations(3)
-        assert len(told) == 2
+        assert len(calls) == 2
 
     run(main, any_server)
 
 
-def test_the_lock_is_kept_alive_until_the_call(run: Run, any_server: Server, key: str) -> None:
+def test_the_lock_is_kept_alive_until_the_callback_runs(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
-        told, on_lost = teller()
+        calls, on_lost = recorder()
         lock: Redisson | None = Redisson(redis, key=key, ex=EX, on_lost=on_lost, stall_limit=0)
         assert lock is not None and await lock.acquire()
         outlive(lock)
@@ -134,8 +136,8 @@ def test_the_lock_is_kept_alive_until_the_call(run: Run, any_server: Server, key
         gc.collect()
         assert alive() is not None
         await iterations(3)
-        assert len(told) == 1
-        told.clear()
+        assert len(calls) == 1
+        calls.clear()
         await iterations(3)
         gc.collect()
         assert alive() is None
@@ -144,7 +146,7 @@ def test_the_lock_is_kept_alive_until_the_call(run: Run, any_server: Server, key
 
 
 @pytest.mark.wall_clock
-def test_it_runs_in_the_context_of_the_acquire(run: Run, any_server: Server, key: str) -> None:
+def test_the_callback_runs_in_the_context_of_the_acquire(run: Run, any_server: Server, key: str) -> None:
     variable: contextvars.ContextVar[str] = contextvars.ContextVar("variable", default="none")
     seen: list[str] = []
 
@@ -163,18 +165,20 @@ def test_it_runs_in_the_context_of_the_acquire(run: Run, any_server: Server, key
         one = Redisson(redis, key=f"{key}-1", ex=EX, on_lost=on_lost, stall_limit=0)
         two = Redisson(redis, key=f"{key}-2", ex=EX, on_lost=on_lost_too, stall_limit=0)
         await asyncio.gather(acquiring(one), acquiring(two))
-        variable.set("who looks")
+        variable.set("the observer")
         outlive(two)
         assert not one.is_locked() and not two.is_locked()
         await aeventually(lambda: len(seen) == 2)
-        assert variable.get() == "who looks"
+        assert variable.get() == "the observer"
 
     run(main, any_server)
     assert sorted(seen) == [f"{key}-1", f"{key}-2"]
 
 
-def test_a_coroutine_runs_as_a_task_that_is_kept(run: Run, any_server: Server, key: str) -> None:
-    """Nobody but the task itself knows the future that it waits for: a collection must not take both away."""
+def test_the_task_of_an_async_callback_is_kept_alive_until_it_ends(
+    run: Run, any_server: Server, key: str
+) -> None:
+    """Only the task refers to the future that it awaits, so a garbage collection could destroy both."""
 
     async def main(redis: Client) -> None:
         begun, ended = asyncio.Event(), asyncio.Event()
@@ -206,13 +210,13 @@ def test_a_coroutine_runs_as_a_task_that_is_kept(run: Run, any_server: Server, k
         del future
         await iterations(3)
         gc.collect()
-        assert tasks[0]() is None  # and not longer
+        assert tasks[0]() is None  # the finished task is not kept
 
     run(main, any_server)
 
 
 @pytest.mark.wall_clock
-def test_it_may_acquire_anew_after_acquire(run: Run, any_server: Server, key: str) -> None:
+def test_the_callback_can_acquire_again_except_inside_a_block(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         results: list[bool] = []
 
@@ -232,13 +236,13 @@ def test_it_may_acquire_anew_after_acquire(run: Run, any_server: Server, key: st
         held = False
         refused: list[type[BaseException]] = []
 
-        async def within_a_body(lock: Redisson, error: LockLostError) -> None:
+        async def inside_a_block(lock: Redisson, error: LockLostError) -> None:
             try:
                 await lock.acquire()
             except RuntimeError as error_of_acquire:
                 refused.append(type(error_of_acquire))
 
-        async with Redisson(redis, key=key, ex=EX, on_lost=within_a_body) as entered:
+        async with Redisson(redis, key=key, ex=EX, on_lost=inside_a_block) as entered:
             held = entered is not None
             free(any_server, key)
             await aeventually(lambda: refused)
@@ -251,7 +255,7 @@ class BrokenError(Exception):
     pass
 
 
-@pytest.mark.parametrize("kind", ["function", "coroutine", "no coroutine of ours"])
+@pytest.mark.parametrize("kind", ["function", "coroutine", "returns a value"])
 @pytest.mark.wall_clock
 def test_an_exception_goes_to_the_loops_handler(run: Run, any_server: Server, key: str, kind: str) -> None:
     async def main(redis: Client) -> None:
@@ -273,19 +277,19 @@ def test_an_exception_goes_to_the_loops_handler(run: Run, any_server: Server, ke
         assert not lock.is_locked()
         await iterations(6)
         gc.collect()
-        if kind == "no coroutine of ours":
+        if kind == "returns a value":
             assert contexts == []
         else:
             (context,) = contexts
             assert isinstance(context["exception"], BrokenError) and str(context["exception"]) == key
             assert "on_lost" in context["message"]
-        assert await lock.acquire()  # the connection goes on
+        assert await lock.acquire()  # the connection still works
         await lock.release()
 
     run(main, any_server)
 
 
-def test_a_cancelled_task_of_it_is_no_error(run: Run, any_server: Server, key: str) -> None:
+def test_a_cancelled_callback_task_is_not_an_error(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         contexts: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda loop, context: contexts.append(context))
@@ -309,7 +313,9 @@ def test_a_cancelled_task_of_it_is_no_error(run: Run, any_server: Server, key: s
     run(main, any_server)
 
 
-def test_a_loss_found_by_another_thread_is_told_on_the_loops(run: Run, any_server: Server, key: str) -> None:
+def test_a_loss_found_by_another_thread_is_reported_on_the_loop(
+    run: Run, any_server: Server, key: str
+) -> None:
     async def main(redis: Client) -> None:
         threads: list[int] = []
         lock = Redisson(
@@ -317,9 +323,9 @@ def test_a_loss_found_by_another_thread_is_told_on_the_loops(run: Run, any_serve
         )
         assert await lock.acquire()
         outlive(lock)
-        looking = threading.Thread(target=lock.is_locked)
-        looking.start()
-        looking.join()
+        observer = threading.Thread(target=lock.is_locked)
+        observer.start()
+        observer.join()
         assert threads == []
         await aeventually(lambda: threads)
         assert threads == [threading.get_ident()]
@@ -328,11 +334,13 @@ def test_a_loss_found_by_another_thread_is_told_on_the_loops(run: Run, any_serve
 
 
 @pytest.mark.parametrize("way", ["release", "exit", "exit of a Lock"])
-def test_a_loss_told_late_by_the_release(run: Run, server: Server, key: str, way: str) -> None:
-    """The server answers "not yours" to the release: release() raises, and the callable is told as well."""
+def test_a_loss_found_by_the_release_reaches_the_callback(
+    run: Run, server: Server, key: str, way: str
+) -> None:
+    """The release finds another token. release() raises, and the callback runs too."""
 
     async def main(redis: Client) -> None:
-        told, on_lost = teller()
+        calls, on_lost = recorder()
         lock = Redisson(redis, key=key, on_lost=on_lost)
         if way == "exit":
             async with lock:
@@ -349,30 +357,30 @@ def test_a_loss_told_late_by_the_release(run: Run, server: Server, key: str, way
             with pytest.raises(LockLostError):
                 await lock.release()
         await iterations(3)
-        assert len(told) == 1
-        assert "was lost: " in str(told[0][1])
+        assert len(calls) == 1
+        assert "was lost: " in str(calls[0][1])
         assert value_of(server, key) == "another"
         free(server, key)
 
     run(main, server)
 
 
-def test_a_release_in_doubt_tells_of_no_loss(run: Run, any_server: Server, key: str) -> None:
-    """Its first RELEASE was executed and its reply cut off: the second one's "no" says nothing."""
+def test_a_retried_release_reports_no_loss(run: Run, any_server: Server, key: str) -> None:
+    """The first RELEASE ran but its reply was lost, so the retry finds no key. That is not a loss."""
 
     async def main() -> None:
         with proxy_before(any_server) as proxy:
-            told, on_lost = teller()
+            calls, on_lost = recorder()
             async with via(proxy) as client, Redisson(client, key=key, on_lost=on_lost):
                 proxy.cut_at("RELEASE", 0)
             await iterations(3)
-            assert told == []
+            assert calls == []
 
     run(main)
 
 
 @pytest.mark.portable
-def test_a_body_can_be_cancelled_from_python_3_11_on() -> None:
+def test_cancel_needs_python_3_11() -> None:
     client = redis.asyncio.Redis(port=1)
     if sys.version_info >= (3, 11):
         assert not Redisson(client, on_lost="cancel").is_locked()
@@ -382,28 +390,28 @@ def test_a_body_can_be_cancelled_from_python_3_11_on() -> None:
 
 
 @pytest.mark.wall_clock
-def test_nothing_is_told_where_nothing_was_lost(
+def test_a_release_or_aclose_is_not_reported_as_a_loss(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(redis: Client) -> None:
-        told, on_lost = teller()
+        calls, on_lost = recorder()
         async with Redisson(redis, key=key, ex=1.5, on_lost=on_lost):
             await asyncio.sleep(0.6)  # it is renewed
         async with Redisson(redis, key=key, on_lost=on_lost) as lock:
             assert lock is not None
-            await aclose(redis)  # the program's own doing is no loss
+            await aclose(redis)  # the application has ended the hold itself
             assert not lock.is_locked()
         with pytest.raises(LockNotOwnedError) as raised:
             await lock.release()
         assert not isinstance(raised.value, LockLostError)
         await iterations(3)
-        assert told == []
+        assert calls == []
 
     run(main, any_server)
 
 
 @pytest.mark.wall_clock
-def test_a_cycle_through_the_callable_is_collected(run: Run, any_server: Server, key: str) -> None:
+def test_a_cycle_through_the_callback_is_collected(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         alive: list[weakref.ref[Any]] = []
 
@@ -453,7 +461,9 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
 """
 
 
-@pytest.mark.parametrize("turns_left", [0, 1, 2, 5])
+@pytest.mark.parametrize("iterations_left", [0, 1, 2, 5])
 @pytest.mark.wall_clock
-def test_a_program_that_ends_meanwhile_says_nothing(any_server: Server, key: str, turns_left: int) -> None:
-    assert run_clean(ENDING, any_server.port, key, turns_left) == ""
+def test_a_program_that_exits_with_pending_callbacks_prints_nothing(
+    any_server: Server, key: str, iterations_left: int
+) -> None:
+    assert run_clean(ENDING, any_server.port, key, iterations_left) == ""

@@ -1,4 +1,4 @@
-"""watch_locks(): how long locks are waited for and held, and how that ends."""
+"""watch_locks() reports the duration and the outcome of each wait and each hold."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ from aioredlock_c.base import BaseLock
 
 
 class Seen(list[LockEvent]):
-    """What a callback was told."""
+    """The events that a callback has received."""
 
     @property
-    def ends(self) -> list[tuple[str, str]]:
+    def outcomes(self) -> list[tuple[str, str]]:
         return [(event.phase, event.outcome) for event in self]
 
 
 @pytest.fixture
 def seen() -> Iterator[Seen]:
-    """Of all locks."""
+    """Collect the events of all locks."""
     events = Seen()
     stop = watch_locks(events.append)
     yield events
@@ -43,7 +43,9 @@ ONCE = [("wait", "acquired"), ("hold", "released")]
 
 
 @pytest.mark.parametrize("kind", [Lock, Redisson])
-def test_waits_and_holds(run: Run, any_server: Server, key: str, seen: Seen, kind: Any) -> None:
+def test_events_report_the_outcome_and_duration_of_waits_and_holds(
+    run: Run, any_server: Server, key: str, seen: Seen, kind: Any
+) -> None:
     async def main(client: Client) -> None:
         async with kind(client, key):
             busy = kind(client, key, blocking_timeout=0.05)
@@ -58,7 +60,7 @@ def test_waits_and_holds(run: Run, any_server: Server, key: str, seen: Seen, kin
         await lock.release()
 
     run(main, any_server)
-    assert seen.ends == [ONCE[0], ("wait", "given up"), ("wait", "cancelled"), ONCE[1], *ONCE]
+    assert seen.outcomes == [ONCE[0], ("wait", "given up"), ("wait", "cancelled"), ONCE[1], *ONCE]
     assert {event.key for event in seen} == {key}
     assert 0.05 <= seen[1].seconds < 5
     assert 0.15 <= seen[3].seconds < 10
@@ -66,8 +68,8 @@ def test_waits_and_holds(run: Run, any_server: Server, key: str, seen: Seen, kin
 
 @pytest.mark.parametrize("released", [True, False])
 @pytest.mark.wall_clock
-def test_a_loss_is_told_once(run: Run, any_server: Server, key: str, seen: Seen, released: bool) -> None:
-    """By whoever finds it: the release, or a renewal before it."""
+def test_a_loss_is_reported_once(run: Run, any_server: Server, key: str, seen: Seen, released: bool) -> None:
+    """Either the release or an earlier renewal detects the loss."""
 
     async def main(client: Client) -> None:
         with pytest.raises(LockLostError):
@@ -75,31 +77,33 @@ def test_a_loss_is_told_once(run: Run, any_server: Server, key: str, seen: Seen,
                 await client.set(key, "somebody else", px=1000)
                 if not released:
                     await aeventually(lambda: not lock.is_locked())
-                    assert seen.ends[-1] == ("hold", "taken")
+                    assert seen.outcomes[-1] == ("hold", "taken")
 
     run(main, any_server)
-    assert seen.ends == [ONCE[0], ("hold", "taken")]
+    assert seen.outcomes == [ONCE[0], ("hold", "taken")]
 
 
-def test_a_server_that_is_away(run: Run, key: str, seen: Seen) -> None:
+def test_an_unavailable_server_is_a_failed_wait(run: Run, key: str, seen: Seen) -> None:
     async def main() -> None:
         client = redis.asyncio.Redis(port=free_port(), retry=None)  # type: ignore[arg-type]
         with pytest.raises(redis.exceptions.ConnectionError):
             await Lock(client, key).acquire(blocking=False)
 
     run(main)
-    assert seen.ends == [("wait", "failed")]
+    assert seen.outcomes == [("wait", "failed")]
 
 
 class Own(Lock):
-    """A class of the user's."""
+    """A subclass in the application."""
 
     async def acquire(self, *arguments: Any, **options: Any) -> bool:  # `async with` calls it
         return await super().acquire(*arguments, **options)
 
 
 @pytest.mark.wall_clock
-def test_one_object_for_many_tasks(run: Run, any_server: Server, key: str, seen: Seen) -> None:
+def test_tasks_that_share_an_object_have_their_own_events(
+    run: Run, any_server: Server, key: str, seen: Seen
+) -> None:
     async def main(client: Client) -> None:
         lock = Lock(client, key, timeout=0.3, renew=True)
 
@@ -108,25 +112,27 @@ def test_one_object_for_many_tasks(run: Run, any_server: Server, key: str, seen:
                 if lost:
                     await client.set(key, "somebody else", px=600)  # until the next renewal finds it
                     await aeventually(lambda: not lock.is_locked())
-                    await asyncio.sleep(0.3)  # others have it meanwhile
+                    await asyncio.sleep(0.3)  # other tasks hold the lock meanwhile
 
         results = await asyncio.gather(*(work(i == 1) for i in range(6)), return_exceptions=True)
         assert [type(result) for result in results].count(LockLostError) == 1
 
     run(main, any_server)
-    assert sorted(seen.ends) == [("hold", "released")] * 5 + [("hold", "taken")] + [("wait", "acquired")] * 6
+    assert (
+        sorted(seen.outcomes) == [("hold", "released")] * 5 + [("hold", "taken")] + [("wait", "acquired")] * 6
+    )
 
 
 class OwnSync(sync.Lock):
-    """Another one."""
+    """A synchronous subclass in the application."""
 
 
 SYNC = sync.Lock, OwnSync, sync.Semaphore
 
 
-def test_of_one_class_or_one_client(run: Run, any_server: Server, key: str) -> None:
-    told: dict[Any, Seen] = {kind: Seen() for kind in (None, Lock, Own, Redisson, *SYNC)}
-    stops = [watch_locks(events.append, kind) for kind, events in told.items()]
+def test_events_can_be_filtered_by_class_or_client(run: Run, any_server: Server, key: str) -> None:
+    received: dict[Any, Seen] = {kind: Seen() for kind in (None, Lock, Own, Redisson, *SYNC)}
+    stops = [watch_locks(events.append, kind) for kind, events in received.items()]
 
     async def main(client: Client) -> None:
         async with client_of(any_server) as other:
@@ -135,16 +141,16 @@ def test_of_one_class_or_one_client(run: Run, any_server: Server, key: str) -> N
             for kind in (Lock, Own, Redisson):
                 async with kind(client, key), Lock(other, f"{key}-other"):
                     pass
-            assert mine.ends == ONCE * 3
+            assert mine.outcomes == ONCE * 3
 
     run(main, any_server)
-    for made in (kind(any_server.admin(), key, 1) for kind in SYNC):  # 1: a timeout, or the limit
-        with made:
+    for lock in (kind(any_server.admin(), key, 1) for kind in SYNC):  # 1: a timeout, or the limit
+        with lock:
             pass
     for stop in stops:
         stop()
         stop()
-    counts = {kind: len(events) // 2 for kind, events in told.items()}
+    counts = {kind: len(events) // 2 for kind, events in received.items()}
     assert counts == {None: 9, Lock: 7, Own: 1, Redisson: 1, sync.Lock: 2, OwnSync: 1, sync.Semaphore: 1}
 
 
@@ -157,8 +163,8 @@ def test_no_class_is_modified() -> None:
     assert during == before
 
 
-def test_who_has_stopped_is_told_nothing_more(run: Run, any_server: Server, key: str) -> None:
-    """Neither of this hold nor, as if it were this one, of the next."""
+def test_a_stopped_watcher_receives_no_more_events(run: Run, any_server: Server, key: str) -> None:
+    """The watcher receives neither the end of the current hold nor an event of the next one."""
     first, second, others = Seen(), Seen(), Seen()
 
     async def main(client: Client) -> None:
@@ -177,23 +183,23 @@ def test_who_has_stopped_is_told_nothing_more(run: Run, any_server: Server, key:
             stop_others()
 
     run(main, any_server)
-    assert (first.ends, others.ends) == ([ONCE[0]], [])
-    assert second.ends == [ONCE[0], ("hold", "deleted")]
+    assert (first.outcomes, others.outcomes) == ([ONCE[0]], [])
+    assert second.outcomes == [ONCE[0], ("hold", "deleted")]
 
 
 @pytest.mark.wall_clock
 def test_the_callback_runs_in_the_context_of_the_acquire(run: Run, any_server: Server, key: str) -> None:
-    """So a span finds its parent; with threads, too."""
+    """Tracing needs this to find the parent of a span. It applies to synchronous locks too."""
     request: contextvars.ContextVar[str] = contextvars.ContextVar("request", default="none")
-    told = []
-    stop = watch_locks(lambda event: told.append((request.get(), event.outcome)))
+    received = []
+    stop = watch_locks(lambda event: received.append((request.get(), event.outcome)))
 
     async def main(client: Client) -> None:
         request.set("first")
         lock = Lock(client, key, timeout=0.1)
         await lock.acquire()
         request.set("second")
-        await aeventually(lambda: len(told) == 2)
+        await aeventually(lambda: len(received) == 2)
 
     def synchronous() -> None:
         request.set("thread")
@@ -205,7 +211,12 @@ def test_the_callback_runs_in_the_context_of_the_acquire(run: Run, any_server: S
     thread.start()
     thread.join()
     stop()
-    assert told == [("first", "acquired"), ("first", "limit"), ("thread", "acquired"), ("thread", "released")]
+    assert received == [
+        ("first", "acquired"),
+        ("first", "limit"),
+        ("thread", "acquired"),
+        ("thread", "released"),
+    ]
 
 
 def test_a_callback_that_raises_harms_no_lock(run: Run, any_server: Server, key: str) -> None:
@@ -222,14 +233,14 @@ def test_a_callback_that_raises_harms_no_lock(run: Run, any_server: Server, key:
 
 
 @pytest.mark.parametrize("of", ["nightly", int, LockError])
-def test_what_cannot_be_watched(of: Any) -> None:
+def test_invalid_arguments_are_refused(of: Any) -> None:
     with pytest.raises(TypeError, match="of must be a lock class, a client or None"):
         watch_locks(print, of)
     with pytest.raises(TypeError, match="callback must be callable"):
         watch_locks(None)  # type: ignore[arg-type]
 
 
-def test_objects_that_would_match_no_lock() -> None:
+def test_objects_that_would_match_no_lock_are_refused() -> None:
     client, sync_client = redis.asyncio.Redis(), redis.Redis()  # they never connect
     ours = [
         Lock(client, "job"),
@@ -246,7 +257,7 @@ def test_objects_that_would_match_no_lock() -> None:
             watch_locks(print, of)
 
 
-def test_whatever_may_be_a_client_can_be_watched() -> None:
+def test_any_object_that_may_be_a_client_can_be_watched() -> None:
     cluster = redis.asyncio.RedisCluster("127.0.0.1", 1)  # it never connects
     stubs = [mock.Mock(), mock.create_autospec(redis.Redis, instance=True), type("Stub", (), {})()]
     for of in redis.Redis(), cluster, aioredlock_c.Relay(mock.AsyncMock()), *stubs:

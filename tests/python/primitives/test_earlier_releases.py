@@ -108,7 +108,9 @@ async def check_count(peer, client, key):
 
 async def check_fencing_tokens(peer, api, client, key):
     await peer("(lock := Lock(client, key)).acquire()")
-    ahead = int(await peer("lock.fence()")) + 10**9  # of the clock: only the shared key orders the tokens
+    ahead = (
+        int(await peer("lock.fence()")) + 10**9
+    )  # ahead of the clock, so only the shared key orders the tokens
     await client.set(f"{key}:arl-fence", ahead)
     assert int(await peer("lock.fence()")) == ahead + 1
     await peer("lock.release()")

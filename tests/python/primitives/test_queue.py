@@ -1,4 +1,4 @@
-"""The queue on the server: clients with connections of their own wait in it as processes do."""
+"""The queue on the server. Each client has its own connection, and so waits as another process would."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from aioredlock_c import LockLostError, Redisson, _core, aclose, stats
 
 
 async def queue_up(client: Client, lock: Redisson) -> asyncio.Task[bool]:
-    """A task that acquires; it is in the queue."""
+    """Start a task that acquires the lock, and return it once it is in the queue."""
     task = asyncio.create_task(lock.acquire(blocking_timeout=10))
     await aeventually(lambda: stats(client)["queued_now"] == 1)
     return task
@@ -54,8 +54,8 @@ def test_the_lock_is_granted_in_order(run: Run, server: Server, key: str, tail: 
 
 
 @pytest.mark.wall_clock
-def test_who_has_not_asked_for_long_is_skipped(run: Run, server: Server, key: str) -> None:
-    """A machine that froze or vanished keeps its connections, and was given the lock for one lease after the other."""
+def test_a_waiter_without_a_heartbeat_is_skipped(run: Run, server: Server, key: str) -> None:
+    """A frozen or unreachable host keeps its connections. Each grant to it would waste a whole lease."""
 
     async def main(first: Client) -> None:
         async with client_of(server) as second:
@@ -78,14 +78,14 @@ def test_who_has_not_asked_for_long_is_skipped(run: Run, server: Server, key: st
     run(main, server)
 
 
-BREAKINGS: dict[str, Callable[[redis.Redis, str], Any]] = {
+FAULTS: dict[str, Callable[[redis.Redis, str], Any]] = {
     "connections": lambda admin, name: admin.client_kill_filter(_type="pubsub"),
     "queue": lambda admin, name: admin.delete(f"{name}:arl-queue"),
     "keys": lambda admin, name: admin.flushall(),
 }
 
 
-@pytest.mark.parametrize("lost", BREAKINGS)
+@pytest.mark.parametrize("lost", FAULTS)
 @pytest.mark.wall_clock
 def test_waiters_are_served_whatever_the_server_loses(run: Run, server: Server, key: str, lost: str) -> None:
     async def main(first: Client) -> None:
@@ -93,7 +93,7 @@ def test_waiters_are_served_whatever_the_server_loses(run: Run, server: Server, 
             holder, waiter = Redisson(first, key=key, ex=1), Redisson(second, key=key, ex=1)
             assert await holder.acquire()
             task = await queue_up(second, waiter)
-            assert BREAKINGS[lost](server.admin(), holder.name)
+            assert FAULTS[lost](server.admin(), holder.name)
             if lost == "keys":
                 await aeventually(lambda: not holder.is_locked(), 1)
                 with pytest.raises(LockLostError):

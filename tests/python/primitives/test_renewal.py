@@ -1,4 +1,4 @@
-"""A lease is kept for as long as it is held; when it cannot be, that is known within one renewal."""
+"""A lock is renewed for as long as it is held, and the next renewal detects a loss."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ EX = 1.2
 
 
 async def check_held(server: Server, key: str, lock: Redisson, seconds: float) -> None:
-    """For so long the key is there, with the token, never lasting longer than ex."""
+    """Assert for this many seconds that the key holds the lock's token, with a TTL of at most EX."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         assert lock.is_locked()
@@ -72,8 +72,8 @@ def test_nothing_is_renewed_after_the_release(run: Run, any_server: Server, key:
     assert len(released) >= 20  # one more for each grant that came too late
 
 
-Breaking = Callable[[redis_py.Redis, str], Any]
-BREAKINGS: list[Breaking] = [
+Fault = Callable[[redis_py.Redis, str], Any]
+FAULTS: list[Fault] = [
     lambda admin, name: admin.delete(name),
     lambda admin, name: admin.set(name, "another"),
     lambda admin, name: (admin.delete(name), admin.lpush(name, "another")),
@@ -84,35 +84,35 @@ BREAKINGS: list[Breaking] = [
 
 
 @pytest.mark.wall_clock
-def test_a_lock_that_is_taken_away_is_lost_within_a_renewal(
+def test_any_change_of_the_key_is_detected_by_the_next_renewal(
     run: Run, server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Deleted, overwritten, of another type, expired, flushed, scripts flushed too: each in its database."""
+    """Each fault runs in its own database, so that a flush affects only one lock."""
     ex = 3.0
 
-    async def one(db: int, breaking: Breaking) -> None:
+    async def check(db: int, fault: Fault) -> None:
         name = f"{key}-{db}"
         admin = redis_py.Redis(host=server.host, port=server.port, db=db)
         async with client_of(server, db=db) as redis, Redisson(redis, key=name, ex=ex) as lock:
             assert lock is not None
-            breaking(admin, on_server(name))
+            fault(admin, on_server(name))
             broken = time.monotonic()
             await aeventually(lambda: not lock.is_locked())
-            assert time.monotonic() - broken < 0.6 * ex  # a renewal later, and not at its end
+            assert time.monotonic() - broken < 0.6 * ex  # by the next renewal, well before the lease ends
             assert lock.remaining() == 0.0
             await aeventually(lambda: any(name in record.getMessage() for record in caplog.records))
             kind = admin.type(on_server(name))
-        # What others made of the key is none of our business.
+        # The exit leaves the changed key alone.
         assert admin.type(on_server(name)) == kind
         admin.delete(on_server(name))
         admin.close()
 
     async def main() -> None:
-        await asyncio.gather(*(one(db, breaking) for db, breaking in enumerate(BREAKINGS, 1)))
+        await asyncio.gather(*(check(db, fault) for db, fault in enumerate(FAULTS, 1)))
 
     with caplog.at_level(logging.WARNING, "aioredlock_c"):
         run(main)
-    # Told when it is lost, and perhaps when the body is left.
+    # The loss is logged when it is detected, and possibly again at the exit.
     records = [record for record in caplog.records if record.name == "aioredlock_c"]
     assert {record.levelno for record in records} == {logging.WARNING}
 
@@ -135,7 +135,7 @@ def test_scripts_flushed_during_a_hold_do_no_harm(run: Run, server: Server, key:
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
-def test_an_extension_outlasts_renewals_and_then_ex_counts_again(
+def test_renewals_do_not_shorten_an_extension_and_resume_after_it(
     run: Run, any_server: Server, key: str
 ) -> None:
     async def main(redis: Client) -> None:
@@ -145,9 +145,9 @@ def test_an_extension_outlasts_renewals_and_then_ex_counts_again(
             end = time.monotonic() + 2
             await lock.extend(2)
             while time.monotonic() < end - EX:
-                kept, believed = admin.pttl(on_server(key)) / 1000, lock.remaining()
-                left = end - time.monotonic()  # of what was asked for
-                assert kept > left - 0.01 and believed > left - 0.1
+                ttl, remaining = admin.pttl(on_server(key)) / 1000, lock.remaining()
+                left = end - time.monotonic()  # of the requested extension
+                assert ttl > left - 0.01 and remaining > left - 0.1
                 await asyncio.sleep(0.02)
             await asyncio.sleep(2 * EX)
             await check_held(any_server, key, lock, EX)
@@ -198,6 +198,6 @@ def test_locks_that_are_held_do_not_slow_others_down(run: Run, any_server: Serve
         await asyncio.gather(*(lock.acquire() for lock in held))
         after = min([await cpu_of_pairs() for _ in range(5)])
         await asyncio.gather(*(lock.release() for lock in held))
-        assert after < 4 * before  # 12 times as much where each input looks at every lock
+        assert after < 4 * before  # a scan of all locks for each event would take 12 times as long
 
     run(main, any_server)

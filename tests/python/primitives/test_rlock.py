@@ -1,4 +1,4 @@
-"""Who may re-enter an RLock, and which hold a release ends."""
+"""Which callers can re-enter an RLock, and which hold a release ends."""
 
 import asyncio
 import contextlib
@@ -104,7 +104,7 @@ def test_a_loss_ends_every_level_and_prevents_reentry(form, key):
     form.run(main)
 
 
-def test_a_wait_for_oneself_points_to_rlock(form, key):
+def test_the_error_for_a_self_deadlock_suggests_rlock(form, key):
     async def main(client):
         for outer, inner in (
             (form.Lock(client, key), form.Lock(client, key)),

@@ -1,4 +1,4 @@
-"""The scripts that the server runs: their digests, and that they name no key but the one they are given."""
+"""The Lua scripts: their digests, the keys that they use, and the permissions that they need."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from support.waiting import aeventually
 from aioredlock_c import Redisson, _core, stats
 
 
-def test_the_server_knows_them_by_these_digests(server: Server) -> None:
+def test_the_digests_match_those_of_the_server(server: Server) -> None:
     for text, digest in _core._scripts().values():
         assert server.admin().script_load(text) == digest
 
 
 def test_keys_and_values_are_arguments() -> None:
-    """Scripts are constants: else each lock would leave one on the server."""
+    """The scripts must be constant, or each lock would add one to the server's script cache."""
     for text, _ in _core._scripts().values():
         assert "redisson" not in text
         for call in re.findall(r"redis\.p?call\(([^)]*)\)", text):
@@ -32,7 +32,7 @@ def test_keys_and_values_are_arguments() -> None:
                 assert arguments[0] in ("term_key", "K", "Q", "Q .. ':' .. me", "Q .. ':' .. value"), call
 
 
-def test_the_documented_rights_suffice(run: Run, server: Server, key: str) -> None:
+def test_the_documented_permissions_suffice(run: Run, server: Server, key: str) -> None:
     """Run the ACL commands of the manual, as they are printed there."""
     page = Path(__file__).parents[3] / "docs" / "permissions.rst"
     printed = page.read_text().partition("\nCluster\n")[0].replace("nightly", on_server(key))
@@ -41,8 +41,8 @@ def test_the_documented_rights_suffice(run: Run, server: Server, key: str) -> No
         admin.execute_command(*command.split())
 
     async def main() -> None:
-        login: Any = {"username": "locks", "password": "password"}
-        clients = [redis.asyncio.Redis(host=server.host, port=server.port, **login) for _ in range(2)]
+        credentials: Any = {"username": "locks", "password": "password"}
+        clients = [redis.asyncio.Redis(host=server.host, port=server.port, **credentials) for _ in range(2)]
         first, second = (Redisson(client, key) for client in clients)
         async with first:
             waiting = asyncio.create_task(second.acquire(blocking_timeout=10))
@@ -59,11 +59,11 @@ def test_the_documented_rights_suffice(run: Run, server: Server, key: str) -> No
     admin.acl_deluser("locks")
 
 
-def test_a_user_who_may_run_no_scripts_learns_it_before_a_lock_is_granted(
+def test_a_user_without_permission_for_scripts_gets_an_error_and_no_lock(
     run: Run, server: Server, key: str
 ) -> None:
-    rights = "+set +get +del +pexpire +pttl +hello +ping +select".split()
-    server.admin().acl_setuser("noscripts", enabled=True, nopass=True, keys=["redisson:*"], commands=rights)
+    allowed = "+set +get +del +pexpire +pttl +hello +ping +select".split()
+    server.admin().acl_setuser("noscripts", enabled=True, nopass=True, keys=["redisson:*"], commands=allowed)
 
     async def main() -> None:
         client = redis.asyncio.Redis(host=server.host, port=server.port, username="noscripts", password="x")

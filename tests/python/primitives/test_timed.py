@@ -58,7 +58,7 @@ def test_the_key_is_left_to_the_server_at_the_limit(run, any_server, key):
 
 
 @pytest.mark.parametrize("relayed", [False, True])
-def test_a_single_attempt_behind_a_local_holder_asks_the_server(run, server, key, relayed):
+def test_a_single_attempt_behind_a_local_holder_checks_the_server(run, server, key, relayed):
     async def main(client):
         sender = Relay(client.execute_command, retries=True) if relayed else client
         first, second = await hold(sender, key), Lock(sender, key, timeout=HOUR)
@@ -105,7 +105,7 @@ def test_a_waiter_makes_a_last_attempt(run, server, key):
     run(main, server)
 
 
-def test_only_waiters_behind_a_timed_lock_ask_often(run, server, key):
+def test_only_waiters_behind_a_timed_lock_poll_often(run, server, key):
     async def main(client):
         queue = f"{key}:arl-queue"
         for renew in (False, True):

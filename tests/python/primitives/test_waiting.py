@@ -1,4 +1,4 @@
-"""Many wait for one key in this process: their order, the hand-off, and what the server sees of it."""
+"""Tasks of one process wait for one key: their order, the local hand-off, and the commands that they send."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.portable
 
 
 async def start_waiting(locks: list[Redisson]) -> list[asyncio.Task[bool]]:
-    """A task for each lock that waits in acquire(), begun in this order."""
+    """Start one task in acquire() for each lock, in this order."""
     tasks = []
     for lock in locks:
         tasks.append(asyncio.create_task(lock.acquire()))
@@ -33,19 +33,19 @@ def waiters(redis: Client, key: str, count: int, **options: Any) -> list[Redisso
     return [Redisson(redis, key=key, **{"retry_count": None, **options}) for _ in range(count)]
 
 
-def test_the_collector_takes_no_task_that_waits(run: Run, server: Server, key: str) -> None:
-    """asyncio refers to tasks weakly: whatever a task waits for has to keep it, as a socket does."""
+def test_a_waiting_task_is_not_garbage_collected(run: Run, server: Server, key: str) -> None:
+    """asyncio refers to tasks weakly, so the awaited object must keep its task alive, as a socket does."""
 
     async def main(redis: Client) -> None:
         done: list[int] = []
 
-        async def one(number: int) -> None:
+        async def use(number: int) -> None:
             async with Redisson(redis, key=key, retry_count=None) as lock:
                 await lock.extend(20)
             done.append(number)
 
         for number in range(5):
-            asyncio.create_task(one(number))
+            asyncio.create_task(use(number))
         await aeventually(lambda: gc.collect() >= 0 and len(done) == 5)
 
     run(main, server)
@@ -55,7 +55,7 @@ def test_first_come_first_served(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         order: list[int] = []
 
-        async def one(number: int, lock: Redisson) -> None:
+        async def use(number: int, lock: Redisson) -> None:
             async with lock:
                 order.append(number)
                 await iterations(2)
@@ -63,7 +63,7 @@ def test_first_come_first_served(run: Run, server: Server, key: str) -> None:
         async with Redisson(redis, key=key):
             tasks = []
             for number, lock in enumerate(waiters(redis, key, 20)):
-                tasks.append(asyncio.create_task(one(number, lock)))
+                tasks.append(asyncio.create_task(use(number, lock)))
                 await iterations(1)
         await asyncio.gather(*tasks)
         assert order == list(range(20))
@@ -76,20 +76,20 @@ def test_twenty_waiters_each_see_their_own_token(run: Run, server: Server, key: 
     async def main(redis: Client) -> list[str]:
         tokens: list[str] = []
 
-        async def one(lock: Redisson) -> None:
+        async def use(lock: Redisson) -> None:
             async with lock:
                 assert await redis.get(on_server(key)) == lock.uuid().encode()
                 assert lock.is_locked()
                 tokens.append(lock.uuid())
 
-        await asyncio.gather(*map(one, waiters(redis, key, 20)))
+        await asyncio.gather(*map(use, waiters(redis, key, 20)))
         return tokens
 
     with Monitor(server) as monitor:
         tokens = run(main, server)
         sets = monitor.of("SET", on_server(key))
     assert len(tokens) == 20
-    # Handed on within a slice: fewer leases from the server than holders.
+    # A local hand-off keeps the token, so there are fewer tokens than holders.
     assert len(set(tokens)) < 20
     assert {words.words[2] for words in sets} >= set(tokens)
 
@@ -115,7 +115,9 @@ def test_a_hand_off_needs_no_round_trip(run: Run, any_server: Server, key: str) 
 
 
 @pytest.mark.wall_clock
-def test_cancelled_in_the_very_iteration_of_the_hand_off(run: Run, any_server: Server, key: str) -> None:
+def test_a_waiter_cancelled_during_the_hand_off_passes_the_lock_on(
+    run: Run, any_server: Server, key: str
+) -> None:
     async def main(redis: Client) -> None:
         first, second, third = waiters(redis, key, 3)
         assert await first.acquire()
@@ -135,7 +137,7 @@ def test_cancelled_in_the_very_iteration_of_the_hand_off(run: Run, any_server: S
     run(main, any_server)
 
 
-def test_the_last_waiter_cancelled_in_that_iteration_leaves_no_key(
+def test_the_last_waiter_cancelled_during_the_hand_off_leaves_no_key(
     run: Run, any_server: Server, key: str
 ) -> None:
     async def main(redis: Client) -> None:
@@ -153,7 +155,9 @@ def test_the_last_waiter_cancelled_in_that_iteration_leaves_no_key(
     run(main, any_server)
 
 
-def test_a_second_release_of_the_former_holder_harms_nobody(run: Run, any_server: Server, key: str) -> None:
+def test_a_second_release_by_the_former_holder_spares_its_successor(
+    run: Run, any_server: Server, key: str
+) -> None:
     async def main(redis: Client) -> None:
         first, second = waiters(redis, key, 2)
         assert await first.acquire()
@@ -180,8 +184,8 @@ def test_no_key_outlives_its_holders_ex(
     run: Run, any_server: Server, key: str, first_ex: float, second_ex: float
 ) -> None:
     async def main(redis: Client) -> None:
-        holding: list[float] = []
-        entered: list[Redisson] = []  # ex of the one whose body runs
+        holding: list[float] = []  # the ex of the current holder
+        entered: list[Redisson] = []
         done = asyncio.Event()
 
         async def hold(ex: float) -> None:
@@ -196,15 +200,15 @@ def test_no_key_outlives_its_holders_ex(
                 assert holding.pop() == ex
 
         async def watch() -> int:
-            looks = 0
+            samples = 0
             while not done.is_set():
                 before = list(holding)
                 left = await redis.pttl(on_server(key))
                 if before and before == holding:
-                    looks += 1
+                    samples += 1
                     assert 0 < left <= before[0] * 1000
                 await asyncio.sleep(0.005)
-            return looks
+            return samples
 
         watching = asyncio.create_task(watch())
         first = asyncio.create_task(hold(first_ex))
@@ -216,7 +220,7 @@ def test_no_key_outlives_its_holders_ex(
     run(main, any_server)
 
 
-def test_more_left_than_its_ex_is_not_handed_on(run: Run, any_server: Server, key: str) -> None:
+def test_a_lease_longer_than_the_waiters_ex_is_not_handed_off(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         long, short = Redisson(redis, key=key, ex=30), Redisson(redis, key=key, ex=2, retry_count=None)
         assert await long.acquire()
@@ -231,13 +235,13 @@ def test_more_left_than_its_ex_is_not_handed_on(run: Run, any_server: Server, ke
 
 
 @pytest.mark.wall_clock
-def test_a_lost_lease_is_not_handed_on(run: Run, server: Server, key: str) -> None:
+def test_a_lost_lease_is_not_handed_off(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         first, second = waiters(redis, key, 2, ex=0.6)
         async with first:
             (task,) = await start_waiting([second])
             free(server, key)
-            # The wait queue goes on at once, without waiting for the body that lost the lock.
+            # The waiter proceeds at once, although the former holder is still in its block.
             assert await asyncio.wait_for(task, 2) is True
             assert_exclusive(not first.is_locked())
             assert second.uuid() != first.uuid()
@@ -268,18 +272,18 @@ def test_twenty_waiters_poll_as_five_clients(run: Run, any_server: Server, key: 
         run(main, any_server)
         sets = monitor.of("SET", on_server(key))
     free(any_server, key)
-    # Polite ones: pauses of 0.02-0.1 s three times, growing by 0.06 s each from then on, up to half a second.
+    # Each such client waits 0.02 to 0.1 s three times, and then 0.06 s longer each time, up to 0.5 s.
     assert 12 <= len(sets) <= 60
     for this, following in zip(sets, sets[1:], strict=False):
         assert following.at - this.at > 0.003
 
 
 @pytest.mark.wall_clock
-def test_behind_a_holder_of_this_process_no_try_is_sent(run: Run, any_server: Server, key: str) -> None:
+def test_a_waiter_behind_a_local_holder_sends_no_attempt(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key):
             lock = Redisson(redis, key=key, retry_count=5, sleeptime_l=0.02, sleeptime_h=0.02)
-            # The documented schedule, all the same.
+            # The waiter still follows the documented retry schedule.
             assert await takes(5 * 0.02 + 0.02 * 3 - 0.005, 0.3, lock.acquire) is False
 
     with Monitor(any_server) as monitor:
@@ -287,7 +291,9 @@ def test_behind_a_holder_of_this_process_no_try_is_sent(run: Run, any_server: Se
         assert len(monitor.of("SET", on_server(key))) == 1
 
 
-def test_giving_up_in_the_middle_of_the_queue(run: Run, any_server: Server, key: str) -> None:
+def test_a_timeout_in_the_middle_of_the_queue_spares_later_waiters(
+    run: Run, any_server: Server, key: str
+) -> None:
     async def main(redis: Client) -> None:
         first, last = waiters(redis, key, 2)
         middle = Redisson(redis, key=key, blocking_timeout=0.1)
@@ -301,7 +307,7 @@ def test_giving_up_in_the_middle_of_the_queue(run: Run, any_server: Server, key:
     run(main, any_server)
 
 
-def test_blocking_false_asks_nobody_while_this_process_holds_or_waits(
+def test_blocking_false_sends_nothing_while_this_process_holds_or_waits(
     run: Run, any_server: Server, key: str
 ) -> None:
     async def main(redis: Client) -> None:
@@ -317,13 +323,11 @@ def test_blocking_false_asks_nobody_while_this_process_holds_or_waits(
 
     with Monitor(any_server) as monitor:
         run(main, any_server)
-        assert (
-            len(monitor.of("SET", on_server(key))) <= 4
-        )  # the hold's, the other's, and one for each that waits
+        assert len(monitor.of("SET", on_server(key))) <= 4  # the two holders, and one for each waiter
 
 
 @pytest.mark.wall_clock
-def test_at_the_end_of_a_slice_the_key_lies_free_for_others(run: Run, server: Server, key: str) -> None:
+def test_local_hand_offs_do_not_starve_a_polling_client(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         ended = asyncio.Event()
 
@@ -333,7 +337,7 @@ def test_at_the_end_of_a_slice_the_key_lies_free_for_others(run: Run, server: Se
                     await asyncio.sleep(0.003)
 
         tasks = [asyncio.create_task(saturate()) for _ in range(4)]
-        for _ in range(3):  # a stranger that polls gets in, and again
+        for _ in range(3):  # a polling client gets the lock repeatedly
             end = time.monotonic() + 5
             while not await redis.set(on_server(key), "stranger", nx=True, px=60_000):
                 assert time.monotonic() < end
@@ -347,7 +351,7 @@ def test_at_the_end_of_a_slice_the_key_lies_free_for_others(run: Run, server: Se
     run(main, server)
 
 
-def test_one_task_alone_never_pauses(run: Run, any_server: Server, key: str) -> None:
+def test_an_uncontended_task_never_backs_off(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         start = time.monotonic()
         for _ in range(300):
@@ -359,11 +363,11 @@ def test_one_task_alone_never_pauses(run: Run, any_server: Server, key: str) -> 
 
 
 @pytest.mark.mutual_exclusion
-def test_a_thousand_on_one_key_and_nobody_gives_up(run: Run, any_server: Server, key: str) -> None:
+def test_a_thousand_tasks_on_one_key_all_acquire(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> int:
         inside = count = 0
 
-        async def one(lock: Redisson) -> None:
+        async def use(lock: Redisson) -> None:
             nonlocal inside, count
             for _ in range(3):
                 async with lock as entered:
@@ -374,13 +378,13 @@ def test_a_thousand_on_one_key_and_nobody_gives_up(run: Run, any_server: Server,
                     inside -= 1
                     count += 1
 
-        await asyncio.gather(*map(one, waiters(redis, key, 1000)))
+        await asyncio.gather(*map(use, waiters(redis, key, 1000)))
         return count
 
     assert run(main, any_server) == 3000
 
 
-def test_a_task_that_waits_for_itself(
+def test_a_self_deadlock_raises_or_is_logged(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(redis: Client) -> None:
@@ -399,10 +403,10 @@ def test_a_task_that_waits_for_itself(
     run(main, any_server)
 
 
-def test_a_task_that_entered_is_not_taken_for_one_that_was_made_later(
+def test_a_new_task_is_not_mistaken_for_a_finished_holder(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A fixture or a start-up task enters, and ends: later tasks may have its place in memory."""
+    """A fixture or a start-up task enters and finishes. A later task may get the same memory address."""
 
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)

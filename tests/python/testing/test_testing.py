@@ -1,4 +1,4 @@
-"""`aioredlock_c.testing`: the examples of its page, and what they rest on."""
+"""`aioredlock_c.testing`: the examples of its documentation page, and the behaviour that they rely on."""
 
 from __future__ import annotations
 
@@ -49,8 +49,8 @@ def locks() -> Iterator[aioredlock_c.testing.Server]:
 
 
 @contextlib.contextmanager
-def at_once(seconds: float = 5.0) -> Iterator[None]:
-    """What is inside takes less real time."""
+def takes_no_real_time(seconds: float = 5.0) -> Iterator[None]:
+    """Assert that the block takes less than this much real time."""
     begin = time.monotonic()
     yield
     assert time.monotonic() - begin < seconds
@@ -84,28 +84,28 @@ def test_the_examples_of_the_page(tmp_path: Path) -> None:
 def test_waiting_takes_no_time(run: Run, locks: aioredlock_c.testing.Server) -> None:
     async def main() -> None:
         locks.take("x")
-        with at_once():
+        with takes_no_real_time():
             assert_exclusive(await Redisson(None, key="x", retry_count=50).acquire() is False)
             assert_exclusive(await Redisson(None, key="x", blocking_timeout=3600).acquire() is False)
             assert_exclusive(await Redisson(None, key="x").acquire(blocking=False) is False)
             with pytest.raises(LockNotAcquiredError):
                 async with Redisson(None, key="x", required=True):
                     pass
-            patient = Redisson(None, key="x", retry_count=None)
-            task = asyncio.create_task(patient.acquire())
+            unlimited = Redisson(None, key="x", retry_count=None)
+            task = asyncio.create_task(unlimited.acquire())
             await asyncio.sleep(0.01)
             locks.free("x")
             assert await task
-            await patient.release()
+            await unlimited.release()
 
     run(main)
 
 
 @pytest.mark.wall_clock
-def test_time_does_not_fly_while_the_code_itself_has_the_lock(
+def test_the_clock_does_not_skip_while_the_application_holds_the_lock(
     run: Run, locks: aioredlock_c.testing.Server
 ) -> None:
-    """Nor after a wait that had been hurried."""
+    """This also holds after an earlier wait has fast-forwarded the clock."""
 
     async def work() -> None:
         async with Redisson(None, key="x", blocking_timeout=1, required=True):
@@ -145,7 +145,7 @@ def test_a_loss_is_noticed_at_once(
         lost: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
         async with Redisson(None, key="x", ex=1000, on_lost=lambda lock, error: lost.set_result(error)):
             assert locks.holds("x")
-            with at_once():
+            with takes_no_real_time():
                 getattr(locks, how)("x")
                 error = await lost
             assert isinstance(error, LockLostError) and error.reason == reason
@@ -169,12 +169,12 @@ def test_held_does_not_wait_for_ever(
 
 
 @pytest.mark.wall_clock
-def test_down_and_up(run: Run, locks: aioredlock_c.testing.Server) -> None:
+def test_acquires_fail_or_wait_while_the_server_is_down(run: Run, locks: aioredlock_c.testing.Server) -> None:
     async def main() -> None:
         async with Redisson(None, key="x"):
             pass
         locks.down()
-        with at_once():
+        with takes_no_real_time():
             for error in redis.exceptions.ConnectionError, valkey.exceptions.ConnectionError:
                 options: dict[str, Any]
                 for options in {}, {"blocking_timeout": 3600}, {"blocking_timeout": 0}:
@@ -182,13 +182,13 @@ def test_down_and_up(run: Run, locks: aioredlock_c.testing.Server) -> None:
                         await Redisson(None, key="x", **options).acquire()  # type: ignore[call-overload]
             with pytest.raises(redis.exceptions.ConnectionError):
                 await Redisson(None, key="x").locked()
-            patient = Redisson(None, key="x", retry_count=None)
-            task = asyncio.create_task(patient.acquire())
+            unlimited = Redisson(None, key="x", retry_count=None)
+            task = asyncio.create_task(unlimited.acquire())
             await asyncio.sleep(0.05)
             assert not task.done()
             locks.up()
             assert await task
-            await patient.release()
+            await unlimited.release()
 
     run(main)
 
@@ -199,7 +199,7 @@ def test_a_held_lock_outlives_an_outage(run: Run, locks: aioredlock_c.testing.Se
         async with Redisson(None, key="y") as held:
             assert held is not None
             locks.down()
-            with at_once():
+            with takes_no_real_time():
                 for _ in range(10):
                     with pytest.raises(redis.exceptions.ConnectionError):
                         await Redisson(None, key="x").acquire()
@@ -211,9 +211,9 @@ def test_a_held_lock_outlives_an_outage(run: Run, locks: aioredlock_c.testing.Se
 
 
 @pytest.mark.wall_clock
-def test_time_passes(run: Run, locks: aioredlock_c.testing.Server) -> None:
+def test_pass_time_renews_leases_and_takes_no_real_time(run: Run, locks: aioredlock_c.testing.Server) -> None:
     async def main() -> None:
-        with at_once():
+        with takes_no_real_time():
             await locks.pass_time(10)  # before any lock
             async with Redisson(None, key="x", ex=5) as lock:
                 assert lock is not None
@@ -230,11 +230,13 @@ def test_time_passes(run: Run, locks: aioredlock_c.testing.Server) -> None:
     run(main)
 
 
-# ---- every lock, and no other time ----
+# ---- which locks use the testing server ----
 
 
 @pytest.mark.parametrize("client", [None, mock.AsyncMock(), mock.MagicMock(), mock.Mock(spec=[]), object()])
-def test_any_client(run: Run, locks: aioredlock_c.testing.Server, client: Any) -> None:
+def test_any_object_is_accepted_as_the_client(
+    run: Run, locks: aioredlock_c.testing.Server, client: Any
+) -> None:
     async def main() -> None:
         async with Redisson(client, key="x") as lock:
             assert lock is not None and await lock.locked()
@@ -253,7 +255,7 @@ def test_owned_follows_the_in_memory_server(locks: aioredlock_c.testing.Server) 
         assert not lock.owned()
 
 
-def test_locks_of_a_real_client(run: Run, any_server: Server, key: str) -> None:
+def test_a_real_client_uses_the_innermost_testing_server(run: Run, any_server: Server, key: str) -> None:
     async def main(client: Client) -> None:
         lock = Redisson(client, key=key)
         async with lock:
@@ -271,7 +273,7 @@ def test_locks_of_a_real_client(run: Run, any_server: Server, key: str) -> None:
     run(main, any_server)
 
 
-def test_nothing_is_left(run: Run) -> None:
+def test_leaving_the_server_ends_its_waiters_sessions_and_tasks(run: Run) -> None:
     async def main() -> None:
         before = _core._sessions()
         client = mock.AsyncMock()
@@ -291,7 +293,7 @@ def test_nothing_is_left(run: Run) -> None:
     run(main)
 
 
-def test_from_another_thread(run: Run, locks: aioredlock_c.testing.Server) -> None:
+def test_take_works_from_another_thread(run: Run, locks: aioredlock_c.testing.Server) -> None:
     """As with a test client that runs an application on a loop of its own."""
 
     async def main() -> None:
@@ -311,8 +313,8 @@ def test_from_another_thread(run: Run, locks: aioredlock_c.testing.Server) -> No
 # ---- mocks ----
 
 
-def test_a_program_whose_sleep_is_replaced(run: Run, locks: aioredlock_c.testing.Server) -> None:
-    """Tests do so to take no time, and look at how long the program has slept."""
+def test_a_patched_asyncio_sleep_is_not_used(run: Run, locks: aioredlock_c.testing.Server) -> None:
+    """Applications' tests patch asyncio.sleep to save time, and then assert on its calls."""
 
     async def main() -> None:
         with mock.patch("asyncio.sleep") as sleep:
@@ -328,22 +330,22 @@ def test_a_program_whose_sleep_is_replaced(run: Run, locks: aioredlock_c.testing
 
 def test_autospec(run: Run) -> None:
     async def main() -> None:
-        made = mock.create_autospec(Redisson)
-        async with made(None, key="x") as lock:
+        lock_class = mock.create_autospec(Redisson)
+        async with lock_class(None, key="x") as lock:
             assert lock is not None
-        made.return_value.acquire.return_value = False
-        assert await made(None, key="x").acquire(blocking_timeout=3) is False
+        lock_class.return_value.acquire.return_value = False
+        assert await lock_class(None, key="x").acquire(blocking_timeout=3) is False
         with pytest.raises(TypeError):
-            made(None, nokey="x")
+            lock_class(None, nokey="x")
         with pytest.raises(TypeError):
-            made.return_value.acquire(wait=3)
+            lock_class.return_value.acquire(wait=3)
         async with mock.AsyncMock(spec=Redisson) as lock:
             assert lock is not None
 
     run(main)
 
 
-def test_the_special_methods_are_methods(run: Run, locks: aioredlock_c.testing.Server) -> None:
+def test_aenter_and_aexit_can_be_called_on_the_class(run: Run, locks: aioredlock_c.testing.Server) -> None:
     async def main() -> None:
         lock = Redisson(None, key="x")
         async with contextlib.AsyncExitStack() as stack:  # calls them on the class

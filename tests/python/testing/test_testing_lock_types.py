@@ -98,7 +98,7 @@ def test_waiters_give_up_as_time_passes(run, locks, make):
     run(main)
 
 
-def test_somebody_else_reads(run, locks):
+def test_take_can_simulate_a_reader(run, locks):
     async def main():
         lock = ReadWriteLock(None, "x")
         async with lock.read:

@@ -1,4 +1,4 @@
-"""on_lost="cancel": several locks of one task, whom it does not concern, and whatever a body awaits."""
+"""Which blocks on_lost="cancel" cancels: nested locks, unaffected tasks, and whatever the block awaits."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from support.waiting import aeventually, iterations
 from aioredlock_c import Lock, LockLostError, Redisson, aclose
 
 if sys.version_info < (3, 11):
-    pytest.skip("a cancel can be taken back from Python 3.11 on", allow_module_level=True)
+    pytest.skip('on_lost="cancel" needs Python 3.11', allow_module_level=True)
 
 pytestmark = pytest.mark.portable
 
@@ -30,7 +30,7 @@ EX = 0.2
 
 
 def make(redis: Any, key: str, **options: Any) -> Redisson:
-    """A lock that the watchdog leaves alone."""
+    """Return a lock that the watchdog thread does not renew, so that blocking the loop loses it."""
     return Redisson(redis, key=key, **{"ex": EX, "on_lost": "cancel", "stall_limit": 0, **options})
 
 
@@ -39,7 +39,7 @@ def make(redis: Any, key: str, **options: Any) -> Redisson:
 
 @pytest.mark.parametrize("depth", [2, 3])
 @pytest.mark.wall_clock
-def test_of_locks_lost_at_once_the_outermost_raises(
+def test_the_outermost_of_several_lost_locks_raises(
     run: Run, any_server: Server, key: str, depth: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(redis: Client) -> None:
@@ -59,13 +59,15 @@ def test_of_locks_lost_at_once_the_outermost_raises(
 
     run(main, any_server)
     texts = told(caplog)
-    assert len(texts) == depth - 1  # each loss once: by the exception or by a WARNING
+    assert len(texts) == depth - 1  # each loss is reported once, by the exception or by a warning
     assert not any(f"{key}-0" in text for text in texts)
 
 
 @pytest.mark.parametrize("which", ["inner", "outer"])
 @pytest.mark.wall_clock
-def test_of_two_locks_one_is_lost(run: Run, any_server: Server, key: str, which: str) -> None:
+def test_the_loss_of_one_nested_lock_ends_both_blocks(
+    run: Run, any_server: Server, key: str, which: str
+) -> None:
     async def main(redis: Client) -> None:
         outer = make(redis, f"{key}-outer", ex=EX if which == "outer" else 10)
         inner = make(redis, f"{key}-inner", ex=EX if which == "inner" else 10)
@@ -86,7 +88,7 @@ def test_of_two_locks_one_is_lost(run: Run, any_server: Server, key: str, which:
 
 
 @pytest.mark.wall_clock
-def test_the_outer_lock_is_lost_while_the_inner_one_is_being_left(
+def test_the_outer_lock_is_lost_while_the_inner_one_is_being_released(
     run: Run, any_server: Server, key: str
 ) -> None:
     async def main() -> None:
@@ -107,11 +109,13 @@ def test_the_outer_lock_is_lost_while_the_inner_one_is_being_left(
     run(main)
 
 
-# ---- whom it does not concern ----
+# ---- blocks that are not cancelled ----
 
 
 @pytest.mark.parametrize("kind", [Redisson, Lock])
-def test_acquire_has_no_body_to_cancel(run: Run, any_server: Server, key: str, kind: Any) -> None:
+def test_acquire_raises_because_it_has_no_block_to_cancel(
+    run: Run, any_server: Server, key: str, kind: Any
+) -> None:
     async def main(redis: Client) -> None:
         lock = kind(redis, key, on_lost="cancel")
         for blocking in (True, False):
@@ -125,7 +129,7 @@ def test_acquire_has_no_body_to_cancel(run: Run, any_server: Server, key: str, k
 
 
 @pytest.mark.wall_clock
-def test_a_call_driven_by_hand_has_no_task_to_cancel(run: Run, any_server: Server, key: str) -> None:
+def test_entering_outside_a_task_raises(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = make(redis, key)
         errors: list[BaseException] = []
@@ -146,7 +150,7 @@ def test_a_call_driven_by_hand_has_no_task_to_cancel(run: Run, any_server: Serve
     run(main, any_server)
 
 
-def test_who_is_not_given_the_lock_is_not_cancelled(run: Run, any_server: Server, key: str) -> None:
+def test_a_block_without_the_lock_is_not_cancelled(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         held_by_another(any_server, key)
         async with make(redis, key, retry_count=1) as lock:
@@ -159,7 +163,7 @@ def test_who_is_not_given_the_lock_is_not_cancelled(run: Run, any_server: Server
 
 
 @pytest.mark.wall_clock
-def test_what_the_program_closed_was_not_lost(
+def test_aclose_does_not_cancel_the_block(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(redis: Client) -> None:
@@ -195,30 +199,30 @@ def test_the_lock_does_not_keep_the_task(run: Run, any_server: Server, key: str)
 
 
 @pytest.mark.wall_clock
-def test_the_next_body_of_the_object_is_not_cancelled_for_the_last_one(
+def test_a_pending_cancellation_spares_the_next_block_of_the_object(
     run: Run, any_server: Server, key: str
 ) -> None:
-    """Though it is entered before the cancel is due: another thread found the loss, the server was quick."""
+    """Another thread detects the loss, and the next block begins before the cancellation is delivered."""
 
     async def main(redis: Client) -> None:
         loop = asyncio.get_running_loop()
         lock = make(redis, key)
         async with lock:
-            pass  # the connection stands
+            pass  # connects
         with pytest.raises(LockLostError):
             async with lock:
                 resumed = loop.create_future()
 
                 def resume() -> None:
                     resumed.set_result(None)
-                    loop.call_soon(time.sleep, 0.03)  # in that iteration, after the body: the answer is there
+                    loop.call_soon(time.sleep, 0.03)  # lets the release's reply arrive in this iteration
 
                 loop.call_soon(resume)
                 await resumed
                 outlive(lock)
-                looking = threading.Thread(target=lock.is_locked)
-                looking.start()
-                looking.join()
+                observer = threading.Thread(target=lock.is_locked)
+                observer.start()
+                observer.join()
         async with lock:
             await iterations(5)
             lock.ensure_held()
@@ -227,7 +231,7 @@ def test_the_next_body_of_the_object_is_not_cancelled_for_the_last_one(
     run(main, any_server)
 
 
-# ---- how the task may stand when it is cancelled ----
+# ---- what the task awaits when it is cancelled ----
 
 
 Waiting = Callable[[], Any]
@@ -251,7 +255,9 @@ async def a_group_of_children() -> None:
 
 
 @pytest.mark.parametrize("waiting", [spinning, a_future, a_child, a_group_of_children])
-def test_whatever_the_body_awaits(run: Run, any_server: Server, key: str, waiting: Waiting) -> None:
+def test_the_block_is_cancelled_whatever_it_awaits(
+    run: Run, any_server: Server, key: str, waiting: Waiting
+) -> None:
     async def main(redis: Client) -> None:
         lock = make(redis, key)
         with pytest.raises(LockLostError):
@@ -263,7 +269,7 @@ def test_whatever_the_body_awaits(run: Run, any_server: Server, key: str, waitin
     run(main, any_server)
 
 
-def test_a_body_that_waits_for_another_lock(run: Run, any_server: Server, key: str) -> None:
+def test_a_block_that_waits_for_another_lock_is_cancelled(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         held_by_another(any_server, f"{key}-other")
         lock = make(redis, key)
@@ -279,7 +285,7 @@ def test_a_body_that_waits_for_another_lock(run: Run, any_server: Server, key: s
 
 
 @pytest.mark.wall_clock
-def test_many_bodies_lose_their_locks_at_once(run: Run, any_server: Server, key: str) -> None:
+def test_many_blocks_lose_their_locks_at_once(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         entered = 0
 
@@ -304,7 +310,7 @@ def test_many_bodies_lose_their_locks_at_once(run: Run, any_server: Server, key:
 
 if sys.version_info >= (3, 12):
 
-    def test_the_body_of_an_eager_task(run: Run, any_server: Server, key: str) -> None:
+    def test_a_block_in_an_eager_task_is_cancelled(run: Run, any_server: Server, key: str) -> None:
         async def main(redis: Client) -> None:
             lock = make(redis, key)
 

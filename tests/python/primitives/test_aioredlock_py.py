@@ -1,4 +1,4 @@
-"""On the wire: aioredlock-py's key, value and commands, so that both kinds of processes exclude another."""
+"""Redisson uses the key, value and commands of aioredlock-py, so that both packages exclude each other."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_the_commands_of_a_hold(run: Run, server: Server, key: str) -> None:
     assert sorted(word.upper() for word in taken.words[3:]) == ["7000", "NX", "PX"]
     assert uuid.UUID(token).version == 8 and token == str(uuid.UUID(token))
     assert deleted.source == "lua" and deleted.words[1:] == (on_server(key),)
-    del calls[0]  # what a new connection is asked: it has no token
+    del calls[0]  # the probe of a new connection, which has no token
     assert calls and all({on_server(key), token} <= set(call.words) for call in calls)
 
 
@@ -80,7 +80,7 @@ def test_numbers_and_uuids_are_keys(run: Run, any_server: Server, number: Any) -
 
 
 @pytest.mark.mutual_exclusion
-def test_the_old_client_and_ours_exclude_each_other(run: Run, any_server: Server, key: str) -> None:
+def test_aioredlock_py_and_redisson_exclude_each_other(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         async with OldLock(redis, key) as old:
             assert old is not None and value_of(any_server, key) == old.uuid()
@@ -128,8 +128,8 @@ def test_processes_without_a_heartbeat_queue_with_ours(run: Run, server: Server,
     run(main, server)
 
 
-def test_a_list_beside_the_key_belongs_to_the_program(run: Run, any_server: Server, key: str) -> None:
-    """A lock that is named after what it protects must not take a part of that for its own queue."""
+def test_an_application_key_named_like_a_queue_is_left_alone(run: Run, any_server: Server, key: str) -> None:
+    """A lock is often named after the data that it protects, and must not use that data as its queue."""
 
     async def main(redis: Client) -> list[Any]:
         async with Lock(redis, key):
@@ -176,9 +176,9 @@ asyncio.run(main(sys.argv[1], int(sys.argv[2]), sys.argv[3], int(sys.argv[4]), i
 
 @pytest.mark.slow
 @pytest.mark.mutual_exclusion
-def test_four_processes_two_old_two_ours_count_exactly(any_server: Server, key: str) -> None:
+def test_processes_of_both_packages_lose_no_increment(any_server: Server, key: str) -> None:
     shares = [("old", 1, 15), ("old", 1, 15), ("ours", 1, 60), ("ours", 5, 30)]
-    flags = ("-X", "dev")  # aioredis warns of itself
+    flags = ("-X", "dev")  # no -W error, because aioredis causes warnings
     programs = [
         start(COUNTING, kind, any_server.port, key, tasks, goal, flags=flags) for kind, tasks, goal in shares
     ]

@@ -1,4 +1,4 @@
-"""What a user who knows one lock class expects of the others."""
+"""The methods and arguments that all lock classes have in common."""
 
 import asyncio
 import inspect
