@@ -8,6 +8,7 @@ from aioredlock_c._session.session import Session
 from aioredlock_c.sync import Lock
 
 OK, TAKEN = b"+OK\r\n", b"$-1\r\n"  # the replies to an attempt
+OFFER = b">3\r\n$7\r\nmessage\r\n$5\r\narl:1\r\n$15\r\n- arl-offer:x 1\r\n"  # a push
 ATTEMPTS = 200  # repetitions, to catch a calling thread within its 20 ms on a busy machine
 
 

@@ -70,3 +70,14 @@ def test_a_caller_wakes_the_loop_for_the_rest_of_a_short_write(own_server, narro
         assert has_knock()
     caller.result()
     assert not own_server.admin().exists(LONG)
+
+
+def test_a_full_send_buffer_is_not_mistaken_for_a_broken_connection(own_server, narrow):
+    """The socket accepts each short command entirely or not at all."""
+    callers, written = [], None
+    with held_loop(), suspended(own_server):
+        while written != narrow.count("bytes_out"):
+            written = narrow.count("bytes_out")
+            callers.append(Caller(try_once, narrow, f"key-{len(callers)}").wait())
+    assert all(caller.result() for caller in callers)
+    assert narrow.count("reconnects") == 0
