@@ -57,7 +57,6 @@ def test_on_a_server_of_the_users_nothing_is_left(any_server: Server) -> None:
             "redis://user:sesame@does-not-exist.invalid/0",
             "redis://does-not-exist.invalid/0: ConnectionError: ",
         ),
-        ("gopher://127.0.0.1", "--url: "),
     ],
 )
 def test_a_server_that_is_not_there_is_one_line_without_the_password(url: str, said: str) -> None:

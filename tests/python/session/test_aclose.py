@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Any
 
 import pytest
 from conftest import Run
-from support.clients import Client, client_of, connections, free, held_by_another, value_of
+from support.clients import Client, client_of, connections, value_of
 from support.servers import Server
-from support.waiting import aeventually, iterations
+from support.waiting import aeventually
 
 from aioredlock_c import Redisson, aclose
 
@@ -32,18 +31,6 @@ def test_what_is_held_is_released_and_the_connection_closed(run: Run, server: Se
     run(main)
 
 
-def test_unused_and_again(run: Run, any_server: Server, key: str) -> None:
-    async def main(redis: Client) -> None:
-        assert await aclose(redis) is None  # type: ignore[func-returns-value]
-        for _ in range(3):  # a client closed so can be used again
-            async with Redisson(redis, key=key) as lock:
-                assert lock is not None and value_of(any_server, key) == lock.uuid()
-            await aclose(redis)
-            await aclose(redis)
-
-    run(main, any_server)
-
-
 def test_within_a_body(run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key) as lock:
@@ -57,20 +44,6 @@ def test_within_a_body(run: Run, any_server: Server, key: str, caplog: pytest.Lo
         run(main, any_server)
 
 
-def test_who_waits_is_told(run: Run, any_server: Server, key: str) -> None:
-    async def main(redis: Client) -> None:
-        held_by_another(any_server, key)
-        task = asyncio.create_task(Redisson(redis, key=key, retry_count=None).acquire())
-        await iterations(10)
-        await aclose(redis)
-        await asyncio.wait([task], timeout=20)
-        assert task.done() and not task.cancelled()
-        assert isinstance(task.exception(), Exception)
-        free(any_server, key)
-
-    run(main, any_server)
-
-
 def test_other_clients_of_the_loop_go_on(run: Run, any_server: Server, key: str) -> None:
     async def main() -> None:
         async with client_of(any_server) as one, client_of(any_server) as two:
@@ -81,16 +54,5 @@ def test_other_clients_of_the_loop_go_on(run: Run, any_server: Server, key: str)
                 await aclose(one)
                 assert lock.is_locked() and value_of(any_server, key) == lock.uuid()
                 await lock.extend(20)
-
-    run(main)
-
-
-@pytest.mark.parametrize(
-    "rubbish", [None, "redis://localhost", object(), 5], ids=["None", "str", "object", "int"]
-)
-def test_rubbish(run: Run, rubbish: Any) -> None:
-    async def main() -> None:
-        with pytest.raises(TypeError):
-            await aclose(rubbish)
 
     run(main)

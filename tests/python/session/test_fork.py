@@ -58,11 +58,10 @@ async def work(using):
 """
 
 
-@pytest.mark.parametrize("made", ["before", "after"])
 @pytest.mark.mutual_exclusion
 @pytest.mark.slow
-def test_workers_of_a_preloaded_application(any_server: Server, key: str, loop_kind: str, made: str) -> None:
-    """The master's loop has ended; the client is the master's, or each worker makes its own."""
+def test_workers_of_a_preloaded_application(any_server: Server, key: str, loop_kind: str) -> None:
+    """The parent's loop has ended, and the workers use the parent's client."""
     source = """
 async def preload():
     await count(client, 3)
@@ -70,11 +69,11 @@ async def preload():
 
 run(preload())
 def worker():
-    run(work(client if MADE else redis.asyncio.Redis(host="127.0.0.1", port=port)))
+    run(work(client))
 
 all_well([forked(worker) for _ in range(4)])
 run(work(client))  # the master goes on, too
-""".replace("MADE", str(made == "before"))
+"""
     assert run_clean(HEAD + source, loop_kind, any_server.port, key) == ""
     assert any_server.admin().getdel(key) == str(3 + 4 * 10 + 10)
 

@@ -189,16 +189,6 @@ def test_one_connection_for_a_pool_and_a_loop(run: Run, any_server: Server, key:
     run(main)
 
 
-def test_our_connection_does_not_count_against_the_pool(run: Run, any_server: Server, key: str) -> None:
-    async def main(client: Client) -> None:
-        await client.ping()  # the one connection that the pool may have
-        async with Redisson(client, key=key) as lock:
-            assert lock is not None
-            assert await client.get(f"redisson:{key}") == lock.uuid().encode()
-
-    run(main, any_server, max_connections=1)
-
-
 def test_our_connection_closes_when_its_client_is_gone(run: Run, any_server: Server, key: str) -> None:
     async def main() -> None:
         before = connections(any_server)

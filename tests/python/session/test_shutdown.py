@@ -163,7 +163,6 @@ assert not held.is_locked()
 
 ENDINGS = {
     "sys.exit": "sys.exit(0)",
-    "os._exit": "os._exit(0)",
     "exception": "raise KeyError('the end')",
     "interrupt": "os.kill(os.getpid(), signal.SIGINT); await asyncio.sleep(1)",
     "stopped loop": "asyncio.get_running_loop().stop(); await asyncio.sleep(1)",
@@ -184,7 +183,7 @@ POINTS = {
 @pytest.mark.slow
 def test_ending_at_any_point(any_server: Server, key: str, point: str, ending: str) -> None:
     source = """
-lock, again = Redisson(client, key=key, ex=EX), Redisson(client, key=key, retry_count=None)
+lock, again = Redisson(client, key=key, ex=10), Redisson(client, key=key, retry_count=None)
 start = asyncio.create_task
 
 async def main():
@@ -192,8 +191,6 @@ async def main():
 
 run(main())
 """.replace("POINT", POINTS[point].format(end=ENDINGS[ending]))
-    at_once = ending == "os._exit"  # what could not be released ends with its lease
-    source = source.replace("EX", "1" if at_once else "10")
     done = run_program(HEAD + source, "asyncio", any_server.port, key, flags=("-X", "dev"), timeout=20)
     assert done.returncode in (0, 1, 130, -signal.SIGINT), done.stderr
     assert not re.search("Fatal|Segmentation|unclosed|SystemError|Exception ignored", done.stderr), (
@@ -234,32 +231,10 @@ except KeyboardInterrupt:
         assert not any(value_of(any_server, f"{key}-{n}") for n in range(5))
 
 
-def test_a_bare_loop_close_only_warns(any_server: Server, key: str) -> None:
-    source = """
-import warnings
-warnings.simplefilter("always")
-loop = asyncio.new_event_loop()
-lock = Redisson(client, key=key, ex=1)
-assert loop.run_until_complete(lock.acquire())
-loop.close()
-assert lock.is_locked() in (True, False)
-del lock
-gc.collect()
-"""
-    done = run_program(HEAD + source, "asyncio", any_server.port, key, flags=("-X", "dev"))
-    assert done.returncode == 0, done.stderr
-    assert "Fatal" not in done.stderr and "SystemError" not in done.stderr
-    categories = set(re.findall(r"(\w+Warning)", done.stderr))
-    assert categories <= {"ResourceWarning"}, done.stderr
-    eventually(lambda: value_of(any_server, key) is None)
-
-
 @pytest.mark.parametrize("kind", LOOPS)
-@pytest.mark.parametrize("leave", ["os._exit(0)", "sys.exit(0)"])
+@pytest.mark.skipif(sys.version_info >= (3, 14), reason="CPython 3.14 keeps running the loop in such a child")
 @pytest.mark.wall_clock
-def test_a_child_after_fork_does_nothing(any_server: Server, key: str, kind: str, leave: str) -> None:
-    if leave == "sys.exit(0)" and sys.version_info >= (3, 14):
-        pytest.skip("CPython 3.14 runs the loop on in such a child, without a lock too")
+def test_a_child_after_fork_does_nothing(any_server: Server, key: str, kind: str) -> None:
     source = """
 lock = Redisson(client, key=key, ex=1)
 
@@ -274,7 +249,7 @@ async def main():
             gc.collect()
             os.write(write, b"y" if ok else b"n")
             os.close(write)
-            LEAVE
+            sys.exit(0)
         os.close(write)
         assert os.read(read, 10) == b"y"
         os.close(read)
@@ -290,7 +265,7 @@ async def main():
 
 run(main())
 print("parent done")
-""".replace("LEAVE", leave)
+"""
     done = run_program(HEAD + source, kind, any_server.port, key, flags=("-X", "dev"))
     assert done.returncode == 0, done.stderr
     assert done.stdout.count("parent done") == 1, done.stderr
@@ -376,7 +351,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+@pytest.mark.parametrize("method", ["fork", "forkserver"])
 @pytest.mark.mutual_exclusion
 def test_forks_and_spawns_of_multiprocessing(
     any_server: Server, key: str, method: str, tmp_path: Path

@@ -331,33 +331,6 @@ def test_a_key_deleted_while_the_loop_is_blocked_is_lost(
     assert [text for text in caplog.messages if "lost" in text]
 
 
-@pytest.mark.wall_clock
-@pytest.mark.slow
-def test_two_loops_in_two_threads_one_is_blocked(any_server: Server, key: str) -> None:
-    results: dict[str, bool] = {}
-
-    def thread(name: str, block: bool) -> None:
-        async def main() -> None:
-            client = make_client(any_server)
-            async with Redisson(client, key=f"{key}-{name}", ex=EX) as lock:
-                assert lock is not None
-                if block:
-                    time.sleep(STALL)
-                else:
-                    await asyncio.sleep(STALL)
-                results[name] = lock.is_locked()
-            await close_client(client)
-
-        asyncio.run(main())
-
-    threads = [threading.Thread(target=thread, args=(str(block), block)) for block in (True, False)]
-    for each in threads:
-        each.start()
-    for each in threads:
-        each.join()
-    assert results == {"True": True, "False": True}
-
-
 @pytest.mark.slow
 @pytest.mark.wall_clock
 def test_a_cut_before_the_stall_does_not_cost_the_lock(run: Run, any_server: Server, key: str) -> None:

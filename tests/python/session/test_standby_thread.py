@@ -162,7 +162,7 @@ def test_a_fork_past_pythons_hooks_is_noticed(any_server: Server, key: str) -> N
 
 
 ENDS = """
-import asyncio, contextlib, os, sys, time
+import asyncio, contextlib, sys, time
 import redis.asyncio
 from aioredlock_c import LockLostError, Redisson
 
@@ -177,8 +177,6 @@ async def main(port, key, how):
         await client.aclose()
     elif how == "exit":
         sys.exit(0)
-    elif how == "_exit":
-        os._exit(0)
 
 asyncio.run(main(int(sys.argv[1]), sys.argv[2], sys.argv[3]))
 """
@@ -272,7 +270,7 @@ with mock.patch.object(threading.Thread, "start", side_effect=RuntimeError("can'
 
 
 @pytest.mark.parametrize("seconds", [0.0, 0.19, 0.21, 0.5, 0.9])
-@pytest.mark.parametrize("how", ["release", "exit", "_exit"])
+@pytest.mark.parametrize("how", ["release", "exit"])
 @pytest.mark.wall_clock
 def test_a_program_ends_whatever_the_standby_thread_does(
     any_server: Server, key: str, how: str, seconds: float

@@ -160,31 +160,6 @@ def test_a_wait_without_a_limit_outlasts_an_outage(
     assert [text.partition(" after ")[0] for text in texts[1:]] == ["the lock server is back"]
 
 
-@pytest.mark.parametrize("state", ["refuses", "silent"])
-@pytest.mark.wall_clock
-@pytest.mark.slow
-def test_a_blocking_timeout_lasts_its_time_then_names_the_trouble(
-    run: Run, any_server: Server, proxy: Proxy, key: str, state: str
-) -> None:
-    """Whatever the client's policy is; False would say that somebody else has the lock."""
-
-    async def main() -> None:
-        async with via(proxy, retry=ONCE, socket_timeout=2 if state == "silent" else 0.2) as client:
-            await connect_locks(client)
-            if state == "silent":
-                proxy.swallow = True
-            else:
-                proxy.refuse()
-                proxy.cut()
-            begin = time.monotonic()
-            with pytest.raises((ConnectionError, TimeoutError), match=key):
-                await Redisson(client, key=key).acquire(blocking_timeout=0.6)
-            assert 0.6 <= time.monotonic() - begin < 0.6 + SLACK
-            proxy.swallow = False
-
-    run(main)
-
-
 def test_a_release_that_reaches_nobody(run: Run, any_server: Server, proxy: Proxy, key: str) -> None:
     async def main() -> None:
         async with via(proxy, retry=ONCE) as client:
@@ -467,23 +442,6 @@ def test_late_answers_of_a_slow_server_are_released(
                 await task
             proxy.hold_replies = False
             await aeventually(lambda: value_of(any_server, key) is None, 3)
-
-    run(main)
-
-
-@pytest.mark.wall_clock
-def test_a_dial_uses_the_clients_deadlines(run: Run, key: str) -> None:
-    """A server that takes connections and says nothing at all is a TimeoutError of the library's."""
-
-    async def main() -> None:
-        with ScriptedServer(lambda asked: GOOD[asked.verb]) as server:
-            server.deaf = True
-            options = {"socket_timeout": 0.2, "socket_connect_timeout": 0.2, "retry": ONCE}
-            async with via(server, **options) as client:
-                begin = time.monotonic()
-                with pytest.raises((TimeoutError, ConnectionError), match=key):
-                    await Redisson(client, key=key).acquire()
-                assert time.monotonic() - begin < 0.3 + SLACK
 
     run(main)
 

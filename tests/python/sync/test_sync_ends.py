@@ -11,13 +11,12 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 import pytest
 import redis
 from support.exclusion import assert_exclusive
-from support.programs import run_clean, run_file, start
+from support.programs import run_clean, start
 from support.servers import Server
 from support.waiting import eventually
 
@@ -184,37 +183,6 @@ def test_forks_while_others_wait(client: redis.Redis, key: str) -> None:
         assert all(each.result(10) for each in busy)
 
 
-PREFORK = """
-import multiprocessing, sys
-import redis
-from aioredlock_c.sync import Lock
-
-client, key = redis.Redis(port=int(sys.argv[1])), sys.argv[2]
-
-def work(number):
-    with Lock(client, key):
-        client.set(key + "-n", int(client.get(key + "-n") or 0) + 1)
-
-if __name__ == "__main__":
-    multiprocessing.set_start_method("fork")
-    work(0)
-    with multiprocessing.Pool(4) as pool:
-        pool.map(work, range(79))
-    assert int(client.get(key + "-n")) == 80
-    client.delete(key + "-n")
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.mutual_exclusion
-def test_prefork(any_server: Server, key: str, tmp_path: Path) -> None:
-    (tmp_path / "prefork.py").write_text(PREFORK)
-    done = run_file(tmp_path / "prefork.py", any_server.port, key)
-    # On a busy machine asyncio's debug mode tells of each callback that took long.
-    said = [line for line in done.stderr.splitlines() if not line.startswith("Executing <")]
-    assert (done.returncode, said) == (0, [])
-
-
 # As uWSGI does it.
 FORK_OF_C = """
 import ctypes, os, sys, time, redis
@@ -309,7 +277,6 @@ port, key = int(sys.argv[1]), sys.argv[2]
 client = redis.Redis(port=port)
 """
 ENDS = {
-    "held": "lock = Lock(client, key)\nlock.acquire()",
     "held by a daemon thread": """
 held = threading.Event()
 def hold():

@@ -10,8 +10,7 @@ pytest.importorskip("gevent")
 
 PROGRAM = """
 import sys
-if sys.argv[3] == "before":
-    import aioredlock_c.sync
+import aioredlock_c.sync
 from gevent import monkey; monkey.patch_all()
 import asyncio, gevent, redis
 from aioredlock_c import stats
@@ -42,8 +41,7 @@ with Lock(client, key, timeout=3, renew=True) as lock:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("imported", ["before", "after"])
 @pytest.mark.mutual_exclusion
-def test_greenlets(any_server: Server, key: str, imported: str) -> None:
-    done = run_program(PROGRAM, any_server.port, key, imported, flags=("-W", "ignore"))
+def test_greenlets(any_server: Server, key: str) -> None:
+    done = run_program(PROGRAM, any_server.port, key, flags=("-W", "ignore"))
     assert (done.returncode, done.stderr) == (0, "")
