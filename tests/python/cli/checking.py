@@ -23,7 +23,7 @@ class Report:
 
 
 def check(url, *name):
-    """Return the report, after asserting what holds for every report."""
+    """Run `check` and return its report, after asserting the invariants of all reports."""
     with redirect_stdout(io.StringIO()) as out, redirect_stderr(io.StringIO()) as err:
         status = main(["check", *name, "--json", "--url", url])
     findings = json.loads(out.getvalue())

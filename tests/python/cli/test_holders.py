@@ -1,4 +1,4 @@
-"""`python -m aioredlock_c who` and `.. release`: what the server knows of locks, and taking one away."""
+"""`who` and `release` with locks that are really held."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from aioredlock_c.__main__ import main as command
 
 
 class Command:
-    """Runs one, and gives its status and lines."""
+    """Runs a command, and returns its exit status and its lines of output."""
 
     def __init__(self, server: Server, capsys: pytest.CaptureFixture[str]) -> None:
         self._server, self._capsys = server, capsys
@@ -32,8 +32,8 @@ class Command:
     async def __call__(self, *words: str) -> tuple[int, list[str]]:
         url = f"{self._server.url}?decode_responses=True"  # as in the settings of many programs
         status = await asyncio.to_thread(command, [*words, "--url", url])
-        said = self._capsys.readouterr()
-        return status, said.out.splitlines() + said.err.splitlines()
+        output = self._capsys.readouterr()
+        return status, output.out.splitlines() + output.err.splitlines()
 
 
 @pytest.fixture
@@ -41,22 +41,24 @@ def call(server: Server, capsys: pytest.CaptureFixture[str]) -> Command:
     return Command(server, capsys)
 
 
-def test_for_how_long_still_and_how_many_wait(run: Run, server: Server, key: str, call: Command) -> None:
+def test_who_shows_the_holder_its_ttl_and_the_waiters(
+    run: Run, server: Server, key: str, call: Command
+) -> None:
     async def main(client: Client) -> None:
         async with client_of(server) as other, Lock(client, key, timeout=60):
             waits = asyncio.create_task(Lock(other, key).acquire())
             await aeventually(lambda: stats(other)["queued_now"])
             status, lines = await call("who", key)
             assert (status, lines[0]) == (0, f"{socket.gethostname()}:{os.getpid()}")
-            told = r"requested less than a minute ago; for (59|60)\.\d s, .*; 1 process waits in the queue"
-            assert re.fullmatch(f"{key}: {told}", lines[1])
+            summary = r"requested less than a minute ago; for (59|60)\.\d s, .*; 1 process waits in the queue"
+            assert re.fullmatch(f"{key}: {summary}", lines[1])
             waits.cancel()
             await asyncio.wait([waits])
 
     run(main, server)
 
 
-def test_the_permits_of_a_semaphore(run: Run, server: Server, key: str, call: Command) -> None:
+def test_who_shows_the_permits_of_a_semaphore(run: Run, server: Server, key: str, call: Command) -> None:
     async def main(client: Client) -> None:
         api = Semaphore(client, key, 3)
         async with api, api:
@@ -68,8 +70,8 @@ def test_the_permits_of_a_semaphore(run: Run, server: Server, key: str, call: Co
     run(main, server)
 
 
-def test_all_that_the_server_knows(run: Run, key: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Also more than a page, and among other keys."""
+def test_who_lists_all_locks_among_other_keys(run: Run, key: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """The server has more keys than one SCAN returns."""
 
     async def main(client: Client) -> None:
         await client.mset({f"other-{i}": "x" * 36 for i in range(3000)})
@@ -92,14 +94,14 @@ def test_all_that_the_server_knows(run: Run, key: str, capsys: pytest.CaptureFix
         run(main, server)
 
 
-def test_a_lock_is_taken_away(run: Run, server: Server, key: str, call: Command) -> None:
-    """The holder learns of it at once, and the next one has it."""
-
+def test_release_notifies_the_holder_and_grants_the_lock_to_a_waiter(
+    run: Run, server: Server, key: str, call: Command
+) -> None:
     async def main(client: Client) -> None:
         async with client_of(server) as other:
-            told: asyncio.Future[LockLostError] = asyncio.get_running_loop().create_future()
+            loss: asyncio.Future[LockLostError] = asyncio.get_running_loop().create_future()
             hanging = Lock(
-                client, key, timeout=60, renew=True, on_lost=lambda _, error: told.set_result(error)
+                client, key, timeout=60, renew=True, on_lost=lambda _, error: loss.set_result(error)
             )
             await hanging.acquire()
             following = Lock(other, key, timeout=60, renew=True)
@@ -108,7 +110,7 @@ def test_a_lock_is_taken_away(run: Run, server: Server, key: str, call: Command)
             begin = time.monotonic()
             status, lines = await call("release", key, "--force")
             assert status == 0 and "two holders may be in the critical section" in "".join(lines)
-            assert (await told).reason == "taken"
+            assert (await loss).reason == "taken"
             assert await waits
             assert time.monotonic() - begin < 10  # the next renewal would be 20 s later
             assert not hanging.is_locked() and following.is_locked()
@@ -136,7 +138,7 @@ def hanging(any_server: Server, key: str) -> Iterator[Any]:
 
 
 @pytest.mark.slow
-def test_a_holder_that_hangs(
+def test_release_frees_the_lock_of_a_suspended_process(
     run: Run, any_server: Server, key: str, hanging: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def main(client: Client) -> None:
@@ -150,7 +152,7 @@ def test_a_holder_that_hangs(
     run(main, any_server)
 
 
-def test_force_must_be_said(key: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_release_requires_force(key: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         command(["release", key])
     assert "--force" in capsys.readouterr().err

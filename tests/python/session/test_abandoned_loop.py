@@ -1,4 +1,4 @@
-"""A loop that is let go of, neither run to its end nor closed, takes all of ours with it."""
+"""An event loop that is dropped without being closed is garbage collected, together with its locks."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ def main(port, key, moment):
     holder, brief, waiting = loop.run_until_complete(begin(client, key))
     alive = [weakref.ref(loop), weakref.ref(client.connection_pool)]
     if moment != "waiting":
-        del holder  # handed on to the first waiter, which is to be woken in the next iteration
+        del holder  # a local hand-off to the first waiter, which would wake in the next iteration
         gc.collect()
     if moment == "woken":
         time.sleep(0.11)
-        assert not brief.is_locked()  # a look takes all the news
+        assert not brief.is_locked()  # this call collects the engine's events
     asyncio.set_event_loop(None)
     return alive
 
@@ -48,14 +48,16 @@ print([reference() is None for reference in alive])
 
 
 @pytest.mark.parametrize("moment", ["waiting", "granted", "woken"])
-def test_it_is_collected_with_its_locks_and_waiters(any_server: Server, key: str, moment: str) -> None:
+def test_a_dropped_loop_is_collected_with_its_locks_and_waiters(
+    any_server: Server, key: str, moment: str
+) -> None:
     done = run_program(ABANDONED, any_server.port, key, moment, flags=())
     assert (done.returncode, done.stdout) == (0, "[True, True]\n"), done.stderr
     eventually(lambda: any_server.admin().delete(f"redisson:{key}", f"redisson:{key}-brief") == 0)
 
 
-def test_a_connection_keeps_the_module_that_lists_it(run: Run, any_server: Server, key: str) -> None:
-    # Its type does too, but a program that ends with a lock held has the type cleared before the connection.
+def test_a_session_keeps_the_extension_module_alive(run: Run, any_server: Server, key: str) -> None:
+    # The session's type refers to the module too, but at an exit with a lock held, the type is cleared first.
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key):
             connection = _core._session_of(redis.connection_pool)

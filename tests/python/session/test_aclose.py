@@ -1,4 +1,4 @@
-"""aclose(client): what this loop holds through the client is released, our connections close now."""
+"""`aclose(client)` releases the locks that the running loop holds through the client, and closes their connection."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from aioredlock_c import Redisson, aclose
 pytestmark = pytest.mark.portable
 
 
-def test_what_is_held_is_released_and_the_connection_closed(run: Run, server: Server, key: str) -> None:
+def test_aclose_releases_all_locks_and_closes_the_connection(run: Run, server: Server, key: str) -> None:
     async def main() -> None:
         before = connections(server)
         async with client_of(server) as redis:
@@ -31,7 +31,9 @@ def test_what_is_held_is_released_and_the_connection_closed(run: Run, server: Se
     run(main)
 
 
-def test_within_a_body(run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_lock_can_be_reused_after_aclose_inside_its_block(
+    run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key) as lock:
             assert lock is not None
@@ -44,7 +46,7 @@ def test_within_a_body(run: Run, any_server: Server, key: str, caplog: pytest.Lo
         run(main, any_server)
 
 
-def test_other_clients_of_the_loop_go_on(run: Run, any_server: Server, key: str) -> None:
+def test_aclose_does_not_affect_other_clients(run: Run, any_server: Server, key: str) -> None:
     async def main() -> None:
         async with client_of(any_server) as one, client_of(any_server) as two:
             async with Redisson(two, key=key) as lock:

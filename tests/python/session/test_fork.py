@@ -10,7 +10,7 @@ from support.waiting import eventually
 
 pytestmark = pytest.mark.portable
 
-# What the master imports and runs before it forks; the client's module is the application's, loaded once.
+# The parent runs this before it forks, like an application that creates its client at import time.
 HEAD = """
 import asyncio, gc, os, sys, threading, time, warnings
 import redis.asyncio
@@ -18,7 +18,7 @@ from aioredlock_c import Redisson
 
 kind, port, key = sys.argv[1], int(sys.argv[2]), sys.argv[3]
 client = redis.asyncio.Redis(host="127.0.0.1", port=port)
-# CPython warns of a fork beside threads: where the program itself has one, that is its own affair.
+# CPython warns of a fork in a process with threads, and some of these programs start one.
 warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
 
 def run(main):
@@ -48,7 +48,7 @@ def forked(work):
             os._exit(code)
     return pid
 
-def all_well(pids):
+def assert_all_succeed(pids):
     for pid in pids:
         assert os.waitpid(pid, 0)[1] == 0, pid
 
@@ -71,8 +71,8 @@ run(preload())
 def worker():
     run(work(client))
 
-all_well([forked(worker) for _ in range(4)])
-run(work(client))  # the master goes on, too
+assert_all_succeed([forked(worker) for _ in range(4)])
+run(work(client))  # the parent can still lock
 """
     assert run_clean(HEAD + source, loop_kind, any_server.port, key) == ""
     assert any_server.admin().getdel(key) == str(3 + 4 * 10 + 10)
@@ -80,7 +80,7 @@ run(work(client))  # the master goes on, too
 
 @pytest.mark.mutual_exclusion
 @pytest.mark.slow
-def test_workers_that_are_forked_again_and_again(any_server: Server, key: str, loop_kind: str) -> None:
+def test_workers_that_fork_workers(any_server: Server, key: str, loop_kind: str) -> None:
     """A worker forks workers of its own after it has used the lock."""
     source = """
 def grandchild():
@@ -88,14 +88,14 @@ def grandchild():
 
 def child():
     run(count_and_close())
-    all_well([forked(grandchild) for _ in range(2)])
+    assert_all_succeed([forked(grandchild) for _ in range(2)])
     run(work(client))
 
 async def count_and_close():
     await count(client, 2)
     await client.aclose()
 
-all_well([forked(child) for _ in range(2)])
+assert_all_succeed([forked(child) for _ in range(2)])
 """
     assert run_clean(HEAD + source, loop_kind, any_server.port, key) == ""
     assert any_server.admin().getdel(key) == str(2 * (2 + 2 * 10 + 10))
@@ -103,10 +103,8 @@ all_well([forked(child) for _ in range(2)])
 
 @pytest.mark.slow
 @pytest.mark.mutual_exclusion
-def test_a_fork_beside_a_loop_that_holds_in_another_thread(
-    any_server: Server, key: str, loop_kind: str
-) -> None:
-    """The child holds nothing and locks anew; the parent's loop, in its thread, notices nothing."""
+def test_a_fork_while_another_threads_loop_holds_a_lock(any_server: Server, key: str, loop_kind: str) -> None:
+    """The child holds nothing and can acquire locks. The parent's loop is not affected."""
     source = """
 held = Redisson(client, key=key + "-held", ex=3)
 ready, done = threading.Event(), threading.Event()
@@ -133,8 +131,8 @@ async def child():
     await work(mine)
     await client.aclose()
 
-all_well([forked(lambda: run(child())) for _ in range(3)])
-time.sleep(3.2)  # longer than the lease: somebody must have renewed it
+assert_all_succeed([forked(lambda: run(child())) for _ in range(3)])
+time.sleep(3.2)  # longer than the lease, so the parent must have renewed it
 done.set()
 thread.join()
 """
@@ -143,10 +141,10 @@ thread.join()
     eventually(lambda: not keys_left(any_server, key))
 
 
-def test_a_child_that_lets_go_of_all_that_the_parent_had_sends_nothing(
+def test_a_forked_child_that_drops_the_parents_objects_sends_nothing(
     any_server: Server, key: str, loop_kind: str
 ) -> None:
-    """Collected, closed and ended in the child: locks that are held, calls that wait, clients, the loop."""
+    """The child closes or collects the held locks, the waiting calls and the client."""
     source = """
 async def main():
     bag = [client]
@@ -158,13 +156,13 @@ async def main():
         call.send(None)
     tasks = [asyncio.create_task(Redisson(client, key=f"{key}-0", retry_count=None).acquire())]
     await asyncio.sleep(0)
-    def let_go():
+    def drop_everything():
         waits.pop().close()
         waits.clear()
         held.clear()
         bag.clear()
         gc.collect()
-    pids = [forked(let_go) for _ in range(3)]
+    pids = [forked(drop_everything) for _ in range(3)]
     while pids:
         pids = [pid for pid in pids if os.waitpid(pid, os.WNOHANG) == (0, 0)]
         await asyncio.sleep(0.01)
@@ -185,10 +183,10 @@ run(main())
     eventually(lambda: not keys_left(any_server, key))
 
 
-def test_a_fork_during_a_dial_or_a_release_leaves_the_child_nothing(
+def test_a_fork_during_a_connect_or_a_release_leaves_the_child_no_socket(
     any_server: Server, key: str, loop_kind: str
 ) -> None:
-    """The server sees the end of what the parent closes, though the child lives on."""
+    """When the parent closes its connections, the server sees them end, although the children are still alive."""
     source = """
 async def main():
     admin = redis.asyncio.Redis(host="127.0.0.1", port=port)
@@ -196,12 +194,12 @@ async def main():
     held = Redisson(client, key=key, retry_count=None)
     acquiring = asyncio.ensure_future(held.acquire())
     await asyncio.sleep(0)
-    await asyncio.sleep(0)  # the dial is under way
+    await asyncio.sleep(0)  # the connection attempt is in progress
     pids = [forked(lambda: time.sleep(60))]
     assert await asyncio.wait_for(acquiring, 5) is True
     await admin.execute_command("CLIENT PAUSE", 200)
     closing = asyncio.ensure_future(aioredlock_c.aclose(client))
-    await asyncio.sleep(0)  # the release is under way
+    await asyncio.sleep(0)  # the release is in progress
     pids.append(forked(lambda: time.sleep(60)))
     await closing
     for _ in range(100):

@@ -1,4 +1,4 @@
-"""Loops one after another and side by side, servers and clients side by side, one connection for each."""
+"""Successive and concurrent event loops, servers and clients. Each pool has one lock connection per loop."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.portable
 
 
 def in_threads(bodies: list[Callable[[], Any]]) -> None:
-    """Runs each body in a thread of its own; the first exception is raised here."""
+    """Run each function in its own thread, and raise the first exception."""
     errors: list[BaseException] = []
 
     def guarded(body: Callable[[], Any]) -> None:
@@ -42,7 +42,7 @@ def in_threads(bodies: list[Callable[[], Any]]) -> None:
         raise errors[0]
 
 
-def test_run_again_and_again_with_one_object(loop_kind: str, any_server: Server, key: str) -> None:
+def test_one_object_works_on_successive_loops(loop_kind: str, any_server: Server, key: str) -> None:
     client = make_client(any_server)
     lock = Redisson(client, key=key)
     before = connections(any_server)
@@ -60,10 +60,10 @@ def test_run_again_and_again_with_one_object(loop_kind: str, any_server: Server,
     assert len(tokens) == 5
 
 
-def test_asyncio_run_takes_an_awaitable_of_ours(loop_kind: str, any_server: Server, key: str) -> None:
+def test_asyncio_run_accepts_a_locks_awaitable(loop_kind: str, any_server: Server, key: str) -> None:
     client = make_client(any_server)
     lock = Redisson(client, key=key)
-    # What is held when the loop ends is released by the drain.
+    # The loop's shutdown releases the lock.
     assert run_on_loop(loop_kind, lock.acquire) is True
     assert value_of(any_server, key) is None
     assert lock.is_locked() is False
@@ -189,7 +189,9 @@ def test_one_connection_for_a_pool_and_a_loop(run: Run, any_server: Server, key:
     run(main)
 
 
-def test_our_connection_closes_when_its_client_is_gone(run: Run, any_server: Server, key: str) -> None:
+def test_the_lock_connection_closes_when_its_client_is_collected(
+    run: Run, any_server: Server, key: str
+) -> None:
     async def main() -> None:
         before = connections(any_server)
         client = make_client(any_server)
@@ -202,7 +204,7 @@ def test_our_connection_closes_when_its_client_is_gone(run: Run, any_server: Ser
     run(main)
 
 
-def test_threads_close_only_what_is_theirs(loop_kind: str, any_server: Server, key: str) -> None:
+def test_aclose_affects_only_its_own_loop(loop_kind: str, any_server: Server, key: str) -> None:
     client = make_client(any_server)
 
     async def elsewhere() -> None:
@@ -236,7 +238,7 @@ def test_a_loop_in_debug_mode(loop_kind: str, any_server: Server, key: str) -> N
     run_on_loop(loop_kind, main)
 
 
-def test_one_object_is_not_acquired_twice_while_its_connection_is_made(
+def test_one_object_is_not_acquired_twice_while_its_session_is_created(
     loop_kind: str, any_server: Server, key: str
 ) -> None:
     lock = Redisson(make_client(any_server), key=key)
@@ -245,7 +247,7 @@ def test_one_object_is_not_acquired_twice_while_its_connection_is_made(
     async def main() -> None:
         loop: Any = asyncio.get_running_loop()
 
-        def create_future() -> Any:  # Python code in the midst of acquire(): so another thread may run
+        def create_future() -> Any:  # Python code inside acquire(), where another thread could run
             del loop.create_future
             first.append(lock.acquire())
             first[0].send(None)
@@ -262,8 +264,8 @@ def test_one_object_is_not_acquired_twice_while_its_connection_is_made(
 
 
 @pytest.mark.wall_clock
-def test_what_a_closed_loop_leaves_is_collected(any_server: Server, key: str) -> None:
-    """An iteration was asked for when the loop closed: who is to be woken in it must not be kept for ever."""
+def test_a_waiter_of_a_closed_loop_is_collected(any_server: Server, key: str) -> None:
+    """The waiter was due to wake in an iteration that never ran."""
 
     def leave() -> weakref.ref[Redisson]:
         loop = asyncio.new_event_loop()
@@ -277,7 +279,7 @@ def test_what_a_closed_loop_leaves_is_collected(any_server: Server, key: str) ->
 
         async def main() -> None:
             async with Redisson(client, key=key, ex=0.5):
-                await asyncio.sleep(0)  # no task is woken in it: the second TRY waits for its end
+                await asyncio.sleep(0)  # no task wakes in this iteration, so the second TRY waits for its end
                 begin(Redisson(client, key=key, ex=0.5))
                 begin(waits)
                 begin(Redisson(client, key=key + "-2", ex=0.5))
@@ -288,7 +290,7 @@ def test_what_a_closed_loop_leaves_is_collected(any_server: Server, key: str) ->
         loop.run_forever()
         loop.close()
         assert task.done()
-        begun[0].close()  # was given the lock, and passes it on
+        begun[0].close()  # this waiter was granted the lock, and hands it off
         return weakref.ref(waits)
 
     with pytest.warns(ResourceWarning):  # of the transport
@@ -305,12 +307,12 @@ def test_leases_of_a_closed_loop_end_with_their_ttl(any_server: Server, key: str
     eventually(lambda: value_of(any_server, key) is None)
 
 
-def test_a_session_that_was_half_made_is_found_by_nobody(
+def test_a_session_whose_creation_has_failed_is_not_used(
     run: Run, any_server: Server, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Where warnings are errors, asyncio refuses its last part on a loop that has shut its generators down."""
+    """If warnings are errors, the last step fails on a loop that has shut down its async generators."""
 
-    def refuse(made: object) -> None:
+    def refuse(instance: object) -> None:
         raise ResourceWarning("was scheduled after loop.shutdown_asyncgens() call")
 
     async def main(redis: Client) -> None:
@@ -325,10 +327,10 @@ def test_a_session_that_was_half_made_is_found_by_nobody(
     run(main, any_server)
 
 
-def test_a_session_leaves_the_filters_of_warnings_alone(
+def test_a_session_does_not_change_the_warning_filters(
     run: Run, any_server: Server, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All threads share them: two that put them back in the wrong order would cost the process all its warnings."""
+    """All threads share the filters. If two restored them in the wrong order, all warnings would stay disabled."""
 
     async def main(redis: Client) -> bool:
         with monkeypatch.context() as patch:
@@ -340,18 +342,20 @@ def test_a_session_leaves_the_filters_of_warnings_alone(
 
 @pytest.mark.parametrize("method", ["_start_connecting", "_arm", "_watch"])
 @pytest.mark.wall_clock
-def test_what_ctrl_c_has_interrupted_is_done_when_the_loop_goes_on(
+def test_work_that_ctrl_c_has_interrupted_is_repeated_when_the_loop_resumes(
     any_server: Server, key: str, method: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As in a console. Without a dial everybody would wait for ever, without a timer nothing would be renewed, and
-    without a word to the standby thread nothing while the loop is blocked."""
+    """A console resumes its loop after Ctrl-C.
+
+    The session must then still connect, arm the timer for renewals, and notify the watchdog thread.
+    """
     plain = getattr(session.Session, method)
     interrupts = [KeyboardInterrupt]
 
-    def interrupted(made: Any, *arguments: Any) -> None:
-        if interrupts and (method == "_start_connecting" or made._counts()["held_now"]):
+    def interrupted(instance: Any, *arguments: Any) -> None:
+        if interrupts and (method == "_start_connecting" or instance._counts()["held_now"]):
             raise interrupts.pop()
-        plain(made, *arguments)
+        plain(instance, *arguments)
 
     async def main() -> None:
         limit = 60 if method == "_watch" else 0
@@ -374,8 +378,8 @@ def test_what_ctrl_c_has_interrupted_is_done_when_the_loop_goes_on(
     loop.close()
 
 
-def test_nothing_keeps_a_session_that_has_ended(run: Run, any_server: Server, key: str) -> None:
-    """A program may make a client for each use."""
+def test_a_closed_session_is_collected(run: Run, any_server: Server, key: str) -> None:
+    """A program may create a client for each use."""
 
     async def main(redis: Client) -> None:
         async with Redisson(redis, key=key):

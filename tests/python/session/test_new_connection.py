@@ -1,4 +1,4 @@
-"""What a new connection is asked before it serves: may locks be renewed and released, and is there a queue for them?"""
+"""The probe of a new connection checks that locks can be renewed and released, and whether there is a queue."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NO_LUA = b"-ERR Could not find scripting engine 'lua'\r\n"
 
 
 @pytest.mark.parametrize("keep", [-1, None], ids=["before", "after"])
-def test_it_leaves_nothing_wherever_it_breaks(
+def test_a_disconnect_at_any_step_of_the_probe_leaves_no_key(
     run: Run, any_server: Server, key: str, keep: int | None
 ) -> None:
     async def main() -> None:
@@ -27,11 +27,11 @@ def test_it_leaves_nothing_wherever_it_breaks(
                 asked = [request.verb for request in proxy.requests]
             for place, verb in enumerate(asked[: asked.index("TRY")]):
                 if verb == "SUBSCRIBE" and keep is None:
-                    continue  # the proxy sees no answer to it
+                    continue  # the reply is a push, which the proxy does not match to the command
                 cut = proxy.cut_at(verb, keep, skip=asked[:place].count(verb))
                 async with via(proxy) as client, Redisson(client, key=key):
                     assert cut.done.is_set()
-                assert proxy.requests[-1].verb == "LEAVE"  # there is a queue all the same
+                assert proxy.requests[-1].verb == "LEAVE"  # the next connection still uses the queue
                 assert not keys_left(any_server, key)
 
     run(main)
@@ -39,7 +39,7 @@ def test_it_leaves_nothing_wherever_it_breaks(
 
 @pytest.mark.parametrize("first", [b"-LOADING Redis is loading\r\n", None], ids=["loading", "silence"])
 @pytest.mark.wall_clock
-def test_who_does_not_serve_yet_is_asked_again(run: Run, key: str, first: object) -> None:
+def test_the_probe_is_repeated_if_the_server_is_not_ready(run: Run, key: str, first: object) -> None:
     def script(asked: Asked) -> object:
         if asked.verb != "PROBE":
             return GOOD[asked.verb]
@@ -55,8 +55,8 @@ def test_who_does_not_serve_yet_is_asked_again(run: Run, key: str, first: object
         run(main)
 
 
-@pytest.mark.parametrize("hello", [CLOSE, b"-ERR unknown command\r\n"], ids=["hangs up", "refuses"])
-def test_who_knows_no_queue_is_polled(run: Run, key: str, hello: object) -> None:
+@pytest.mark.parametrize("hello", [CLOSE, b"-ERR unknown command\r\n"], ids=["disconnect", "error"])
+def test_a_server_without_resp3_gets_no_queue(run: Run, key: str, hello: object) -> None:
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb], queue=True) as server:
             server.greetings["HELLO"] = [hello]
@@ -68,8 +68,8 @@ def test_who_knows_no_queue_is_polled(run: Run, key: str, hello: object) -> None
 
 
 @pytest.mark.parametrize("relayed", [False, True])
-def test_who_can_grant_but_not_renew_grants_nothing(run: Run, key: str, relayed: bool) -> None:
-    """Redis 6 replicates scripts by their text, if it is told to, and refuses to write after PTTL."""
+def test_no_lock_is_acquired_on_a_server_that_cannot_renew(run: Run, key: str, relayed: bool) -> None:
+    """With this setting, Redis 6 replicates the text of scripts, and rejects a write after PTTL."""
     if "redis6" not in found_binaries():
         pytest.skip("needs Redis 6")
 
@@ -83,7 +83,7 @@ def test_who_can_grant_but_not_renew_grants_nothing(run: Run, key: str, relayed:
         run(main, server)
 
 
-def test_who_has_no_scripts_grants_nothing(run: Run, key: str) -> None:
+def test_no_lock_is_acquired_on_a_server_without_lua(run: Run, key: str) -> None:
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb]) as server:
             server.greetings["PROBE"] = NO_LUA
@@ -99,5 +99,5 @@ def test_who_has_no_scripts_grants_nothing(run: Run, key: str) -> None:
 def test_a_queue_is_in_the_slot_of_its_lock(name: str) -> None:
     waiters = queue_key(name, cluster=True)
     assert key_slot(waiters.encode()) == key_slot(name.encode())
-    assert (waiters == name) is (name in ("a}", "{}a", "a{}{b}"))  # no other name would be there
+    assert (waiters == name) is (name in ("a}", "{}a", "a{}{b}"))  # no other name has the same slot
     assert queue_key(name, cluster=False) == f"{name}:arl-queue"

@@ -1,4 +1,4 @@
-"""What an outage costs, while it lasts and when it is over: names that are gone or slow, servers that refuse."""
+"""The cost of an outage and the recovery from it: DNS failures, slow connection attempts, and rejected writes."""
 
 from __future__ import annotations
 
@@ -38,31 +38,31 @@ def proxy(any_server: Server) -> Iterator[Proxy]:
         yield proxy
 
 
-class Names:
-    """The machine's name server: NAME is this machine, after so many seconds, if it is there at all."""
+class Resolver:
+    """Replaces the DNS lookup of NAME: it takes `seconds`, and returns the loopback address if `is_known`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.seconds, self.there, self._look_up = 0.0, True, socket.getaddrinfo
+        self.seconds, self.is_known, self._look_up = 0.0, True, socket.getaddrinfo
         monkeypatch.setattr(socket, "getaddrinfo", self)
 
     def __call__(self, host: Any, *rest: Any, **options: Any) -> Any:
         if host != NAME:
             return self._look_up(host, *rest, **options)
         time.sleep(self.seconds)
-        if not self.there:
+        if not self.is_known:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return self._look_up("127.0.0.1", *rest, **options)
 
 
-# ---- who asks meanwhile ----
+# ---- calls that begin during an outage ----
 
 
 @pytest.mark.parametrize("limit", [{}, {"blocking": False}], ids=["tries", "once"])
 @pytest.mark.wall_clock
-def test_nobody_is_ended_by_what_failed_before_he_came(
+def test_a_call_is_not_failed_by_a_connection_attempt_that_began_before_it(
     run: Run, proxy: Proxy, key: str, limit: dict[str, Any]
 ) -> None:
-    """The server was silent for long, and is back: the connection that ends now began before."""
+    """The server has recovered from a long silence, during which the failing attempt began."""
 
     async def main() -> None:
         async with via(proxy, socket_timeout=0.3, retry=ONCE) as client:
@@ -81,7 +81,7 @@ def test_nobody_is_ended_by_what_failed_before_he_came(
 
 
 @pytest.mark.wall_clock
-def test_a_try_without_waiting_costs_one_attempt(run: Run, proxy: Proxy, key: str) -> None:
+def test_a_nonblocking_acquire_makes_one_connection_attempt(run: Run, proxy: Proxy, key: str) -> None:
     async def main() -> None:
         async with via(proxy, retry=Retry(ConstantBackoff(1), 5)) as client:
             await connect_locks(client)
@@ -102,40 +102,40 @@ def test_a_try_without_waiting_costs_one_attempt(run: Run, proxy: Proxy, key: st
     run(main)
 
 
-def test_who_comes_during_a_dial_that_fails_bears_no_pause_after_it(run: Run) -> None:
-    """It began before he came: the next one is his."""
+def test_a_waiter_that_arrives_during_a_failing_attempt_skips_the_backoff(run: Run) -> None:
+    """The attempt began before the waiter arrived, so the waiter is entitled to a new one at once."""
 
     async def main() -> None:
-        ends: list[asyncio.Future[str]] = []
+        attempts: list[asyncio.Future[str]] = []
 
-        async def dial() -> Any:
-            ends.append(asyncio.get_running_loop().create_future())
-            return await ends[-1]
+        async def connect() -> Any:
+            attempts.append(asyncio.get_running_loop().create_future())
+            return await attempts[-1]
 
-        connector = Connector(Route(), dial, lambda: 60.0)
+        connector = Connector(Route(), connect, lambda: 60.0)
         first = asyncio.create_task(connector.connect(0))
-        await aeventually(lambda: len(ends) == 1)
+        await aeventually(lambda: len(attempts) == 1)
         connector.skip_backoff()
-        ends[0].set_exception(OSError("no such name"))
+        attempts[0].set_exception(OSError("no such name"))
         with pytest.raises(OSError, match="no such name"):
             await first
         second = asyncio.create_task(connector.connect(60))
-        await aeventually(lambda: len(ends) == 2)
-        ends[1].set_result("the connection")
+        await aeventually(lambda: len(attempts) == 2)
+        attempts[1].set_result("the connection")
         assert await second == "the connection"
 
     run(main)
 
 
-def test_a_dial_that_is_ready_in_spite_of_its_cancel_leaves_nothing_open(run: Run) -> None:
-    """Two are answered at once where a silent server goes on."""
+def test_a_connection_that_opens_despite_its_cancellation_is_closed(run: Run) -> None:
+    """When an unresponsive server resumes, two concurrent attempts succeed at once."""
 
     async def main() -> None:
         closed = asyncio.Event()
         link: Any = SimpleNamespace(transport=SimpleNamespace(abort=closed.set))
         begun: list[int] = []
 
-        async def dial() -> Any:
+        async def connect() -> Any:
             begun.append(len(begun))
             if begun[-1] == 0:
                 await aeventually(lambda: len(begun) == 2)
@@ -144,7 +144,7 @@ def test_a_dial_that_is_ready_in_spite_of_its_cancel_leaves_nothing_open(run: Ru
                 await asyncio.sleep(60)
             return link
 
-        connector = Connector(Route(), dial, lambda: 0.0)
+        connector = Connector(Route(), connect, lambda: 0.0)
         assert await connector.connect(0) == "the first"
         connector.close()
         await asyncio.wait_for(closed.wait(), 10)
@@ -152,8 +152,8 @@ def test_a_dial_that_is_ready_in_spite_of_its_cancel_leaves_nothing_open(run: Ru
     run(main)
 
 
-def test_a_refused_login_is_repeated_once_a_second(run: Run, key: str) -> None:
-    """Accounts get locked."""
+def test_failed_authentication_is_retried_once_a_second(run: Run, key: str) -> None:
+    """Faster retries could get the account locked."""
 
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb]) as server:
@@ -169,22 +169,22 @@ def test_a_refused_login_is_repeated_once_a_second(run: Run, key: str) -> None:
     run(main)
 
 
-# ---- who waits, and who holds ----
+# ---- waiters and holders ----
 
 
 @pytest.mark.wall_clock
-def test_a_name_that_is_gone_for_a_while_ends_nobody(
+def test_an_unlimited_wait_outlasts_a_dns_failure(
     proxy: Proxy, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
-        names = Names(monkeypatch)
+        resolver = Resolver(monkeypatch)
         client = redis.asyncio.Redis(host=NAME, port=proxy.port, retry=ONCE)
         await connect_locks(client)
-        names.there = False
+        resolver.is_known = False
         proxy.cut()
         waiting = asyncio.create_task(Redisson(client, key=key, retry_count=None).acquire())
         await asyncio.sleep(0.3)
-        names.there = True
+        resolver.is_known = True
         assert await asyncio.wait_for(waiting, 0.5 + SLACK)
         await client.aclose()
 
@@ -192,21 +192,21 @@ def test_a_name_that_is_gone_for_a_while_ends_nobody(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("slow", ["names", "threads"])
+@pytest.mark.parametrize("slow", ["dns", "threads"])
 @pytest.mark.wall_clock
-def test_a_slow_way_back_costs_no_lease(
+def test_a_lease_survives_a_slow_reconnect(
     proxy: Proxy, key: str, slow: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Names, or asyncio's threads, which the user's work keeps busy."""
+    """The DNS lookup is slow, or the application keeps all threads of asyncio's executor busy."""
 
     async def main() -> None:
-        names, ex, done = Names(monkeypatch), 3.0, threading.Event()
+        resolver, ex, done = Resolver(monkeypatch), 3.0, threading.Event()
         client = redis.asyncio.Redis(host=NAME, port=proxy.port)
         pool = ThreadPoolExecutor(2)
         asyncio.get_running_loop().set_default_executor(pool)
         async with Redisson(client, key=key, ex=ex, stall_limit=1) as lock:
-            if slow == "names":
-                names.seconds = 0.4 * ex
+            if slow == "dns":
+                resolver.seconds = 0.4 * ex
             if slow == "threads":
                 for _ in range(2):
                     pool.submit(done.wait, 1.5 * ex)
@@ -221,7 +221,7 @@ def test_a_slow_way_back_costs_no_lease(
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
-def test_a_slow_login_costs_no_lease(run: Run, key: str) -> None:
+def test_a_lease_survives_slow_authentication(run: Run, key: str) -> None:
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb], queue=True) as server:
             async with via(server, password="x") as client:
@@ -239,7 +239,7 @@ def test_a_slow_login_costs_no_lease(run: Run, key: str) -> None:
 )
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_who_refuses_for_a_while_is_waited_for_and_named(
+def test_an_unlimited_wait_outlasts_rejected_writes_and_logs_them(
     run: Run, any_server: Server, key: str, error: str, setting: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
@@ -260,8 +260,9 @@ def test_who_refuses_for_a_while_is_waited_for_and_named(
 )
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_a_refused_release_goes_with_the_next_answer(run: Run, key: str, text: str) -> None:
-    """Whatever the error is."""
+def test_a_rejected_release_is_retried_as_soon_as_another_command_succeeds(
+    run: Run, key: str, text: str
+) -> None:
     refuses = True
 
     def script(asked: Asked) -> bytes:

@@ -56,7 +56,7 @@ def test_a_burst_on_a_slow_link_keeps_connection_and_leases(run, any_server, key
 @pytest.mark.parametrize("iterations_between", range(1, 5))
 @pytest.mark.slow
 def test_a_loop_that_is_blocked_repeatedly_keeps_its_connection(run, any_server, key, iterations_between):
-    """The first stall defers the timer. Replies that arrive during the next ones are no silence either."""
+    """The first stall defers the timer. Replies that arrive during later stalls must not count as a timeout."""
 
     async def cycle(client, stop):
         while not stop.is_set():

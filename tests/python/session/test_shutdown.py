@@ -1,4 +1,4 @@
-"""How programs end: in good order and in bad, with locks held and without."""
+"""Programs that exit, close their loop or fork, with and without held locks."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ import redis.asyncio
 from aioredlock_c import Redisson
 
 kind, port, key = sys.argv[1], int(sys.argv[2]), sys.argv[3]
-# A numeric address: a name is looked up in the loop's executor, whose end a forked child spoils (CPython).
+# A host name would be resolved in the loop's executor, which CPython cannot shut down in a forked child.
 client = redis.asyncio.Redis(host="127.0.0.1", port=port)
 
 def run(main):
@@ -62,7 +62,7 @@ CLIENTS = {"redis": ("redis.asyncio as aioredis", "await redis.aclose()")}
 if importlib.util.find_spec("valkey"):
     CLIENTS["valkey"] = ("valkey.asyncio as aioredis", "await redis.aclose()")
 if importlib.util.find_spec("aioredis") and sys.version_info < (3, 11):
-    CLIENTS["aioredis"] = ("aioredis", "pass")  # as it stands
+    CLIENTS["aioredis"] = ("aioredis", "pass")  # the README's program, unchanged
 
 
 def readme(server: Server, client: str, end: str) -> str:
@@ -70,15 +70,15 @@ def readme(server: Server, client: str, end: str) -> str:
 
 
 @pytest.mark.parametrize("client", list(CLIENTS))
-def test_the_programme_of_the_readme_under_strict_warnings(any_server: Server, client: str) -> None:
+def test_the_example_of_aioredlock_py_causes_no_warning(any_server: Server, client: str) -> None:
     with running_server(any_server.kind) as server:
         assert run_clean(readme(server, *CLIENTS[client])) == ""
         assert server.admin().get("foo") == "200"
         assert server.admin().exists("redisson:no1") == 0
 
 
-def test_the_programme_of_the_readme_with_its_imports_changed(any_server: Server) -> None:
-    """Nothing closes the client here: redis-py warns of its own connections, where warnings are shown."""
+def test_the_example_of_aioredlock_py_needs_only_new_imports(any_server: Server) -> None:
+    """The program does not close its client, so redis-py would warn if ResourceWarning were enabled."""
     with running_server(any_server.kind) as server:
         done = run_program(readme(server, CLIENTS["redis"][0], "pass"), flags=())
         assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
@@ -86,7 +86,7 @@ def test_the_programme_of_the_readme_with_its_imports_changed(any_server: Server
 
 
 @pytest.mark.parametrize("kind", LOOPS)
-def test_a_generator_of_the_users_holds_a_lock_at_the_end(any_server: Server, key: str, kind: str) -> None:
+def test_an_async_generator_holds_a_lock_at_shutdown(any_server: Server, key: str, kind: str) -> None:
     source = """
 async def guarded():
     async with Redisson(client, key=key) as lock:
@@ -109,7 +109,7 @@ run(main())
 @pytest.mark.parametrize("flags", [STRICT, ("-W", "always")], ids=["warnings raise", "warnings are shown"])
 @pytest.mark.parametrize("connected", [False, True])
 @pytest.mark.parametrize("kind", LOOPS)
-def test_a_generator_of_the_users_takes_a_lock_at_its_end(
+def test_an_async_generator_acquires_a_lock_at_shutdown(
     any_server: Server, key: str, kind: str, connected: bool, flags: tuple[str, ...]
 ) -> None:
     source = """
@@ -137,7 +137,7 @@ run(main())
 
 
 @pytest.mark.parametrize("kind", LOOPS)
-def test_held_and_waited_for_when_the_loop_ends(any_server: Server, key: str, kind: str) -> None:
+def test_shutdown_with_a_holder_and_a_waiter_leaves_no_key(any_server: Server, key: str, kind: str) -> None:
     source = """
 import logging
 logging.disable(logging.WARNING)  # "was never released"
@@ -181,7 +181,7 @@ POINTS = {
 @pytest.mark.parametrize("point", list(POINTS))
 @pytest.mark.parametrize("ending", list(ENDINGS))
 @pytest.mark.slow
-def test_ending_at_any_point(any_server: Server, key: str, point: str, ending: str) -> None:
+def test_an_exit_at_any_point_leaves_no_key(any_server: Server, key: str, point: str, ending: str) -> None:
     source = """
 lock, again = Redisson(client, key=key, ex=10), Redisson(client, key=key, retry_count=None)
 start = asyncio.create_task
@@ -202,10 +202,10 @@ run(main())
 @pytest.mark.slow
 @pytest.mark.skipif(
     sys.version_info < (3, 11),
-    reason="before 3.11 an interrupt may strike in the midst of asyncio, which then forgets to wake a task",
+    reason="before 3.11 an interrupt inside asyncio can make it forget to wake a task",
 )
 @pytest.mark.wall_clock
-def test_ended_by_a_signal_while_many_hold_and_wait(any_server: Server, key: str) -> None:
+def test_ctrl_c_with_many_holders_and_waiters_leaves_no_key(any_server: Server, key: str) -> None:
     source = """
 async def one(number):
     while True:
@@ -234,7 +234,9 @@ except KeyboardInterrupt:
 @pytest.mark.parametrize("kind", LOOPS)
 @pytest.mark.skipif(sys.version_info >= (3, 14), reason="CPython 3.14 keeps running the loop in such a child")
 @pytest.mark.wall_clock
-def test_a_child_after_fork_does_nothing(any_server: Server, key: str, kind: str) -> None:
+def test_the_exit_of_a_forked_child_does_not_affect_the_parents_lock(
+    any_server: Server, key: str, kind: str
+) -> None:
     source = """
 lock = Redisson(client, key=key, ex=1)
 
@@ -273,7 +275,7 @@ print("parent done")
 
 
 @pytest.mark.mutual_exclusion
-def test_a_child_after_fork_can_lock_anew(any_server: Server, key: str) -> None:
+def test_a_forked_child_can_use_the_parents_objects(any_server: Server, key: str) -> None:
     source = """
 lock = Redisson(client, key=key, ex=10)
 waited = Redisson(client, key=key, ex=10)
@@ -281,12 +283,12 @@ waited = Redisson(client, key=key, ex=10)
 async def child():
     fresh = redis.asyncio.Redis(port=port)
     assert not lock.is_locked()
-    # A task of the parent waits with this one, none of the child.
+    # A task of the parent is waiting with this object, but in the child the object is unused.
     assert await waited.acquire(blocking=False) is False
     assert await Redisson(fresh, key=key).acquire(blocking=False) is False
     async with Redisson(fresh, key=key + "-child") as mine:
         assert mine is not None and mine.uuid() != lock.uuid()
-    # The very object and client of the parent's serve the child too.
+    # The parent's lock object and client work in the child too.
     assert await lock.acquire(blocking=False) is False
     async with Redisson(client, key=key + "-child") as mine:
         assert mine is not None
@@ -353,7 +355,7 @@ if __name__ == "__main__":
 @pytest.mark.slow
 @pytest.mark.parametrize("method", ["fork", "forkserver"])
 @pytest.mark.mutual_exclusion
-def test_forks_and_spawns_of_multiprocessing(
+def test_forked_workers_of_multiprocessing_exclude_each_other(
     any_server: Server, key: str, method: str, tmp_path: Path
 ) -> None:
     (tmp_path / "workers.py").write_text(WORKERS)
@@ -407,7 +409,7 @@ BARE = {
 @pytest.mark.parametrize("point", list(BARE))
 @pytest.mark.slow
 def test_a_bare_loop_close_at_any_point(any_server: Server, key: str, point: str, kind: str) -> None:
-    """Nothing but the warning of the transport that nobody closed; the key ends with its ttl."""
+    """Without `shutdown_asyncgens()`, the only symptom is the transport's ResourceWarning, and the key expires."""
     source = """
 import warnings
 warnings.simplefilter("always")

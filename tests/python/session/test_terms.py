@@ -23,7 +23,7 @@ from aioredlock_c._session.term_key import term_command
 
 
 def grants_at_once(server, replicas):
-    """Tell whether a new process gets a free lock without waiting, or the error of a grace period."""
+    """Return whether a new client gets a free lock at once, rather than the error of a grace period."""
     with redis.Redis(host=HOST, port=server.port) as client:
         protect_locks(client, replicas=replicas, grace=600)
         for _ in range(10):
@@ -205,7 +205,7 @@ def test_an_unprotected_cluster_client_is_warned(cluster, caplog):
 
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_a_patient_waiter_gets_its_lock_from_slow_replicas(server_kind):
+def test_a_long_wait_succeeds_despite_slow_replicas(server_kind):
     async def main():
         async with redis.asyncio.Redis(port=primary.port, socket_timeout=0.6) as client:
             protect_locks(client, replicas=1, grace=4)
@@ -228,8 +228,8 @@ def test_a_patient_waiter_gets_its_lock_from_slow_replicas(server_kind):
 
 
 @pytest.mark.slow
-def test_a_silent_replica_does_not_count(any_server):
-    """So the engine does not take it for a slow one, and keep releases waiting behind a long WAIT."""
+def test_an_unresponsive_replica_does_not_count(any_server):
+    """Otherwise the engine would treat the replica as slow, and delay releases behind a long WAIT."""
     with replicated(any_server.kind) as (primary, replica), suspended(replica):
         eventually(lambda: call(primary, *term_command(TERM_KEY, 1)) == -1, 10)
         assert primary.admin().info("replication")["connected_slaves"] == 1

@@ -1,4 +1,4 @@
-"""Servers that cannot be reached or stay silent: an error within the client's own limits, never a None."""
+"""An unreachable or unresponsive server causes an error within the client's limits, never a "not acquired"."""
 
 from __future__ import annotations
 
@@ -39,12 +39,14 @@ def proxy(any_server: Server) -> Iterator[Proxy]:
         yield proxy
 
 
-# ---- when the policy is used up ----
+# ---- when the client's retries are exhausted ----
 
 
 @pytest.mark.parametrize("retries", [0, 3])
 @pytest.mark.wall_clock
-def test_counted_tries_last_as_long_as_the_clients_own(run: Run, key: str, retries: int) -> None:
+def test_a_wait_with_a_retry_count_lasts_as_long_as_the_clients_retries(
+    run: Run, key: str, retries: int
+) -> None:
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb], first=[RESET]) as server:
             async with via(server, retry=Retry(ConstantBackoff(0.1), retries)) as client:
@@ -59,8 +61,8 @@ def test_counted_tries_last_as_long_as_the_clients_own(run: Run, key: str, retri
 
 
 @pytest.mark.wall_clock
-def test_a_server_that_is_silent_from_the_start_is_given_up_soon(run: Run, key: str) -> None:
-    """After 1.5 times the client's `socket_timeout`, not after that for each of its retries."""
+def test_a_server_that_never_replies_times_out_once(run: Run, key: str) -> None:
+    """The call fails after 1.5 times the client's `socket_timeout`, however many retries the client has."""
 
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -76,9 +78,7 @@ def test_a_server_that_is_silent_from_the_start_is_given_up_soon(run: Run, key: 
 
 @pytest.mark.parametrize("answer", [b"\x00garbage\r\n", RESET, CLOSE], ids=["garbage", "reset", "close"])
 @pytest.mark.wall_clock
-def test_a_server_that_breaks_each_connection_is_not_dialled_in_a_circle(
-    run: Run, key: str, answer: object
-) -> None:
+def test_reconnects_back_off_if_the_server_breaks_each_connection(run: Run, key: str, answer: object) -> None:
     async def main() -> None:
         with ScriptedServer(lambda asked: answer) as server:
             async with via(server, socket_timeout=0.4, retry=ONCE) as client:
@@ -90,7 +90,7 @@ def test_a_server_that_breaks_each_connection_is_not_dialled_in_a_circle(
 
 
 @pytest.mark.wall_clock
-def test_a_server_that_comes_up_within_the_policy(
+def test_a_server_that_starts_within_the_clients_retries_fails_no_call(
     run: Run, any_server: Server, proxy: Proxy, key: str
 ) -> None:
     async def main() -> None:
@@ -105,9 +105,7 @@ def test_a_server_that_comes_up_within_the_policy(
     run(main)
 
 
-def test_every_waiter_has_its_error_in_one_iteration(
-    run: Run, any_server: Server, proxy: Proxy, key: str
-) -> None:
+def test_all_waiters_fail_in_one_iteration(run: Run, any_server: Server, proxy: Proxy, key: str) -> None:
     async def main() -> None:
         held_by_another(any_server, key)
         iteration = 0
@@ -139,14 +137,14 @@ def test_every_waiter_has_its_error_in_one_iteration(
 def test_a_wait_without_a_limit_outlasts_an_outage(
     run: Run, any_server: Server, proxy: Proxy, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """One warning, however many dials fail, and one when it is over. The lock comes as soon as the server is back."""
+    """The outage is logged once, however many connection attempts fail, and so is its end."""
 
     async def main() -> None:
         proxy.refuse()
         async with via(proxy, retry=ONCE) as client:
             lock = Redisson(client, key=key, retry_count=None)
             task = asyncio.create_task(lock.acquire())
-            with pytest.raises(ConnectionError, match=key):  # who counts tries goes by the client's policy
+            with pytest.raises(ConnectionError, match=key):  # a retry count follows the client's policy
                 await Redisson(client, key=key).acquire()
             await aeventually(lambda: "could not connect" in caplog.text)
             assert not task.done()
@@ -160,7 +158,9 @@ def test_a_wait_without_a_limit_outlasts_an_outage(
     assert [text.partition(" after ")[0] for text in texts[1:]] == ["the lock server is back"]
 
 
-def test_a_release_that_reaches_nobody(run: Run, any_server: Server, proxy: Proxy, key: str) -> None:
+def test_a_release_that_fails_is_completed_in_the_background(
+    run: Run, any_server: Server, proxy: Proxy, key: str
+) -> None:
     async def main() -> None:
         async with via(proxy, retry=ONCE) as client:
             lock = Redisson(client, key=key)
@@ -171,7 +171,7 @@ def test_a_release_that_reaches_nobody(run: Run, any_server: Server, proxy: Prox
                 await lock.release()
             assert not lock.is_locked()
             assert value_of(any_server, key) is not None
-            proxy.accept()  # it is owed until the lease's end, though nobody waits for it
+            proxy.accept()  # the release is retried until the lease ends
             await aeventually(lambda: value_of(any_server, key) is None, 3)
 
     run(main)
@@ -181,7 +181,7 @@ def test_a_release_that_reaches_nobody(run: Run, any_server: Server, proxy: Prox
 def test_a_release_ends_with_its_lease_at_the_latest(
     run: Run, any_server: Server, proxy: Proxy, key: str
 ) -> None:
-    """However long the client's policy is: there is nothing left to release."""
+    """The client would retry for longer, but the key has expired by then."""
 
     async def main() -> None:
         async with via(proxy, retry=Retry(ConstantBackoff(0.1), 1000), socket_timeout=30) as client:
@@ -201,10 +201,10 @@ def test_a_release_ends_with_its_lease_at_the_latest(
 
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_leaving_without_a_server(
+def test_a_failed_release_is_raised_unless_the_block_has_raised(
     run: Run, any_server: Server, proxy: Proxy, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It raises the client's error where the body raised nothing; else that is logged."""
+    """If the block has raised, the failure is only logged."""
 
     async def leave(body: Exception | None) -> None:
         async with via(proxy, retry=ONCE) as client:
@@ -220,8 +220,8 @@ def test_leaving_without_a_server(
         proxy.accept()
         eventually(lambda: value_of(any_server, key) is None)
         caplog.clear()
-        with pytest.raises(LookupError, match="the body's"):
-            await leave(LookupError("the body's"))
+        with pytest.raises(LookupError, match="from the block"):
+            await leave(LookupError("from the block"))
         assert any(key in entry.getMessage() for entry in caplog.records if entry.levelno >= logging.WARNING)
         proxy.accept()
         eventually(lambda: value_of(any_server, key) is None)
@@ -230,7 +230,7 @@ def test_leaving_without_a_server(
 
 
 @pytest.mark.wall_clock
-def test_a_lost_lock_is_left_without_waiting(
+def test_the_block_of_an_expired_lock_exits_without_waiting_for_the_server(
     run: Run, any_server: Server, proxy: Proxy, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
@@ -251,16 +251,16 @@ def test_a_lost_lock_is_left_without_waiting(
 # ---- silence ----
 
 
-@pytest.mark.parametrize("when", ["in the greeting", "at the first try", "between tries"])
+@pytest.mark.parametrize("when", ["in the handshake", "at the first try", "between tries"])
 @pytest.mark.wall_clock
-def test_a_server_that_stops_answering(
+def test_a_server_that_stops_replying_fails_each_waiter(
     run: Run, any_server: Server, proxy: Proxy, key: str, when: str
 ) -> None:
     timeout = 0.4
 
     async def main() -> None:
         async with via(proxy, socket_timeout=timeout, socket_connect_timeout=timeout, retry=ONCE) as client:
-            if when != "in the greeting":
+            if when != "in the handshake":
                 await connect_locks(client)
             if when == "between tries":
                 held_by_another(any_server, key)
@@ -281,7 +281,7 @@ def test_a_server_that_stops_answering(
             took = time.monotonic() - begin
             assert all(isinstance(error, (ConnectionError, TimeoutError)) for error in results), results
             assert all(key in str(error) for error in results)
-            # Unanswered for 1.5 timeouts, or two dials of as much; between tries half a second may pass.
+            # A reply may take 1.5 timeouts, and so may each of two connection attempts. Polls are 0.5 s apart.
             assert took < 4 * timeout + SLACK
             proxy.swallow = False
             free(any_server, key)
@@ -291,7 +291,9 @@ def test_a_server_that_stops_answering(
 
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_silence_ends_release_and_extend(run: Run, any_server: Server, proxy: Proxy, key: str) -> None:
+def test_release_and_extend_time_out_on_an_unresponsive_server(
+    run: Run, any_server: Server, proxy: Proxy, key: str
+) -> None:
     async def main() -> None:
         async with via(proxy, socket_timeout=0.3, socket_connect_timeout=0.3, retry=ONCE) as client:
             lock = Redisson(client, key=key, ex=20)
@@ -301,7 +303,7 @@ def test_silence_ends_release_and_extend(run: Run, any_server: Server, proxy: Pr
             with pytest.raises((ConnectionError, TimeoutError), match=key):
                 await lock.extend(30)
             assert time.monotonic() - begin < 0.45 + SLACK
-            assert lock.is_locked()  # the lease and its renewal go on
+            assert lock.is_locked()  # the lease is still valid and renewed
             begin = time.monotonic()
             with pytest.raises((ConnectionError, TimeoutError), match=key):
                 await lock.release()
@@ -314,10 +316,10 @@ def test_silence_ends_release_and_extend(run: Run, any_server: Server, proxy: Pr
 
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_a_renewal_unanswered_for_a_third_of_ex_takes_another_connection(
+def test_a_renewal_without_a_reply_for_a_third_of_the_ttl_causes_a_reconnect(
     run: Run, any_server: Server, proxy: Proxy, key: str
 ) -> None:
-    """Whatever socket_timeout is: the connection that was silent is given up, the next one answers."""
+    """This does not depend on `socket_timeout`."""
 
     async def main() -> None:
         async with via(proxy, socket_timeout=60) as client, Redisson(client, key=key, ex=1.2) as lock:
@@ -336,27 +338,27 @@ def test_a_renewal_unanswered_for_a_third_of_ex_takes_another_connection(
 
 
 @pytest.mark.portable
-@pytest.mark.parametrize("owed", ["TRY", "LEAVE"])
+@pytest.mark.parametrize("pending", ["TRY", "LEAVE"])
 @pytest.mark.parametrize("times", [1, 3])
 @pytest.mark.wall_clock
 def test_all_tasks_cancelled_during_a_reconnect(
-    run: Run, any_server: Server, proxy: Proxy, key: str, owed: str, times: int
+    run: Run, any_server: Server, proxy: Proxy, key: str, pending: str, times: int
 ) -> None:
     async def main() -> None:
         async with via(proxy) as client:
             lock = Redisson(client, key=key)
             await connect_locks(client)
-            if owed == "LEAVE":
+            if pending == "LEAVE":
                 assert await lock.acquire()
-            cut = proxy.cut_at(owed, 0 if owed == "TRY" else BEFORE)
+            cut = proxy.cut_at(pending, 0 if pending == "TRY" else BEFORE)
             proxy.refuse()
-            task = asyncio.create_task(lock.acquire() if owed == "TRY" else lock.release())
+            task = asyncio.create_task(lock.acquire() if pending == "TRY" else lock.release())
             await aeventually(cut.done.is_set)
             assert value_of(any_server, key) is not None
             for _ in range(times):
                 await asyncio.sleep(0.02)
                 everyone = asyncio.all_tasks() - {asyncio.current_task()}
-                assert everyone  # the dial is one
+                assert everyone  # includes the connection attempt
                 for each in everyone:
                     each.cancel()
             with pytest.raises(asyncio.CancelledError):
@@ -378,7 +380,7 @@ host, port, key, kind = sys.argv[1], int(sys.argv[2]), sys.argv[3], sys.argv[4]
 async def main(proxy):
     client = redis.asyncio.Redis(host=proxy.host, port=proxy.port)
     lock = Redisson(client, key=key)
-    async with Redisson(client, key=key + "-first"):  # the connection stands
+    async with Redisson(client, key=key + "-first"):  # opens the connection
         pass
     cut = proxy.cut_at("TRY", 0)
     proxy.refuse()
@@ -405,10 +407,10 @@ def test_the_loop_ends_during_a_reconnect(any_server: Server, key: str, loop_kin
 
 
 @pytest.mark.wall_clock
-def test_cancelled_waiters_do_not_hold_up_the_end_of_the_loop(
+def test_cancelled_waiters_do_not_delay_the_shutdown_of_the_loop(
     loop_kind: str, run: Run, proxy: Proxy, key: str
 ) -> None:
-    """With nothing held and nothing owed there is no reason to go on dialling."""
+    """Without a held lock or a pending release, there is no reason to keep connecting."""
 
     async def main() -> None:
         proxy.refuse()
@@ -426,11 +428,9 @@ def test_cancelled_waiters_do_not_hold_up_the_end_of_the_loop(
     proxy.accept()
 
 
-def test_late_answers_of_a_slow_server_are_released(
+def test_a_grant_that_arrives_after_a_cancellation_is_released(
     run: Run, any_server: Server, proxy: Proxy, key: str
 ) -> None:
-    """Cancelled while its TRY is under way: the slot stays, and the late grant is given back."""
-
     async def main() -> None:
         async with via(proxy) as client:
             await connect_locks(client)
@@ -448,7 +448,7 @@ def test_late_answers_of_a_slow_server_are_released(
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
-def test_a_dial_that_hangs_does_not_cost_a_short_lease(
+def test_a_short_lease_survives_a_connection_attempt_that_hangs(
     run: Run, any_server: Server, proxy: Proxy, key: str
 ) -> None:
     async def main() -> None:
@@ -461,7 +461,7 @@ def test_a_dial_that_hangs_does_not_cost_a_short_lease(
             proxy.cut()
             await aeventually(lambda: proxy.opened > opened)
             await asyncio.sleep(0.1)
-            proxy.swallow = False  # too late for the dial that is under way
+            proxy.swallow = False  # too late for the attempt in progress
             await asyncio.sleep(4)
             assert lock.is_locked()
             assert value_of(any_server, key) == lock.uuid()
@@ -469,21 +469,21 @@ def test_a_dial_that_hangs_does_not_cost_a_short_lease(
     run(main)
 
 
-@pytest.mark.parametrize("ask", ["extend", "locked", "release"])
+@pytest.mark.parametrize("method", ["extend", "locked", "release"])
 @pytest.mark.wall_clock
-def test_a_connection_that_died_while_idle_costs_no_answer(
-    run: Run, any_server: Server, proxy: Proxy, key: str, ask: str
+def test_a_connection_that_was_dropped_while_idle_fails_no_call(
+    run: Run, any_server: Server, proxy: Proxy, key: str, method: str
 ) -> None:
     async def main() -> None:
         async with via(proxy, socket_timeout=0.5) as client:
             lock = Redisson(client, key=key, ex=60)
             assert await lock.acquire()
             assert await lock.locked()
-            proxy.hold_connections(True)  # as after the time limit of a NAT
-            if ask == "extend":
+            proxy.hold_connections(True)  # as after the idle timeout of a NAT
+            if method == "extend":
                 await lock.extend(90)
                 assert lock.remaining() > 80
-            if ask == "locked":
+            if method == "locked":
                 assert await lock.locked()
             await lock.release()
             assert value_of(any_server, key) is None
@@ -493,7 +493,7 @@ def test_a_connection_that_died_while_idle_costs_no_answer(
 
 @each_library
 @pytest.mark.wall_clock
-def test_a_name_is_looked_up_while_the_loops_threads_are_busy(
+def test_a_host_name_is_resolved_while_the_loops_executor_is_busy(
     run: Run, any_server: Server, key: str, library: str
 ) -> None:
     async def main() -> None:
@@ -513,10 +513,10 @@ def test_a_name_is_looked_up_while_the_loops_threads_are_busy(
 
 @each_library
 @pytest.mark.parametrize("password", [None, "sesame"])
-def test_a_server_in_protected_mode_hangs_up_at_once(
+def test_a_server_in_protected_mode_fails_even_an_unlimited_wait(
     run: Run, key: str, library: str, password: str | None
 ) -> None:
-    """A mistake to be set right. The server may be gone before the client has written a word."""
+    """No retry can fix the configuration. The server may disconnect before the client has written anything."""
 
     async def main() -> None:
         client = client_class(library)(port=server.port, password=password)

@@ -1,4 +1,4 @@
-"""The standby thread itself: through forks, beside many loops, and at the end of the program."""
+"""The life cycle of the watchdog thread: its start, forks, many event loops, and the program's exit."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2], int(sys.argv[3])))
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
 @pytest.mark.portable
 @pytest.mark.wall_clock
-def test_a_body_that_forks_and_then_blocks_keeps_its_lock(any_server: Server, key: str) -> None:
+def test_a_holder_that_forks_and_then_blocks_the_loop_keeps_its_lock(any_server: Server, key: str) -> None:
     assert run_clean(FORKS, any_server.port, key, 50, flags=("-W", "error")) == ""
 
 
@@ -61,7 +61,7 @@ else:
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_a_forked_worker_whose_parent_has_used_no_lock_keeps_its_own(any_server: Server, key: str) -> None:
+def test_a_forked_worker_starts_a_watchdog_if_its_parent_had_none(any_server: Server, key: str) -> None:
     assert run_clean(PRELOADED, any_server.port, key, flags=("-W", "error")) == ""
 
 
@@ -84,10 +84,10 @@ async def main(port, key, forks):
         print("held" if lock.is_locked() else "lost")
     await client.aclose()
 
-def body_in_a_thread(port, key):
+def loop_in_a_thread(port, key):
     thread = threading.Thread(target=lambda: asyncio.run(main(port, key, fork)))
     thread.start()
-    thread.join()  # the main thread runs no code of Python's meanwhile
+    thread.join()  # the main thread runs no Python code meanwhile
 
 def fork_in_a_thread(port, key):
     asyncio.run(main(port, key, threading.Timer(0.1, fork).start))
@@ -98,9 +98,9 @@ globals()[sys.argv[1]](int(sys.argv[2]), sys.argv[3])
 
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
-@pytest.mark.parametrize("where", ["body_in_a_thread", "fork_in_a_thread"])
+@pytest.mark.parametrize("where", ["loop_in_a_thread", "fork_in_a_thread"])
 @pytest.mark.wall_clock
-def test_a_fork_of_another_thread_than_the_main_one_keeps_the_lock(
+def test_the_watchdog_resumes_after_a_fork_outside_the_main_thread(
     any_server: Server, key: str, where: str
 ) -> None:
     # Without -W error: CPython warns of any fork while threads run.
@@ -126,7 +126,7 @@ async def main(port, key):
     client = redis.asyncio.Redis(port=port)
     lock = Redisson(client, key=key, ex=1.5)
     assert await lock.acquire()
-    time.sleep(2)  # its standby thread is at work
+    time.sleep(2)  # the watchdog thread renews meanwhile
     running = asyncio.get_running_loop(), asyncio.current_task()
     pid = fork()
     if pid == 0:
@@ -154,14 +154,14 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
 @pytest.mark.wall_clock
-def test_a_fork_past_pythons_hooks_is_noticed(any_server: Server, key: str) -> None:
+def test_a_fork_without_pythons_hooks_is_noticed(any_server: Server, key: str) -> None:
     done = run_program(RAW_FORK, any_server.port, key, flags=())
     assert (done.returncode, done.stdout) == (0, ""), done.stderr
     assert "Error" not in done.stderr
     assert any_server.admin().get(on_server(f"{key}-child")) is None
 
 
-ENDS = """
+EXITS_AFTER_A_STALL = """
 import asyncio, contextlib, sys, time
 import redis.asyncio
 from aioredlock_c import LockLostError, Redisson
@@ -184,8 +184,7 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2], sys.argv[3]))
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
-def test_forks_and_ends_wait_for_no_name_that_is_looked_up(any_server: Server, key: str) -> None:
-    """Neither another lock, nor a fork, nor the end of the program."""
+def test_a_hanging_dns_lookup_delays_no_other_lock_no_fork_and_no_exit(any_server: Server, key: str) -> None:
     source = """
 import asyncio, os, socket, sys, threading, time
 import redis.asyncio
@@ -212,12 +211,12 @@ async def main(port, key):
 
 asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
 """
-    done = run_program(source, any_server.port, key, flags=(), timeout=30)  # a fork beside threads warns
+    done = run_program(source, any_server.port, key, flags=(), timeout=30)  # CPython warns of this fork
     assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.slow
-def test_loops_in_many_threads_have_one_standby_thread(any_server: Server, key: str) -> None:
+def test_loops_in_many_threads_share_one_watchdog_thread(any_server: Server, key: str) -> None:
     source = """
 import asyncio, sys, threading
 import redis.asyncio
@@ -248,8 +247,7 @@ for _ in range(10):
 
 
 @pytest.mark.wall_clock
-def test_a_process_that_may_have_no_more_threads(any_server: Server, key: str) -> None:
-    """It is told so, and its locks work."""
+def test_locks_work_with_a_warning_if_the_thread_cannot_start(any_server: Server, key: str) -> None:
     source = """
 import asyncio, sys, threading
 from unittest import mock
@@ -265,33 +263,34 @@ with mock.patch.object(threading.Thread, "start", side_effect=RuntimeError("can'
 """
     done = run_program(source, any_server.port, key)
     assert done.returncode == 0, done.stderr
-    (told,) = done.stderr.splitlines()
-    assert "cannot start the watchdog thread" in told and "can't start new thread" in told
+    (warning,) = done.stderr.splitlines()
+    assert "cannot start the watchdog thread" in warning and "can't start new thread" in warning
 
 
 @pytest.mark.parametrize("seconds", [0.0, 0.19, 0.21, 0.5, 0.9])
 @pytest.mark.parametrize("how", ["release", "exit"])
 @pytest.mark.wall_clock
-def test_a_program_ends_whatever_the_standby_thread_does(
+def test_a_program_exits_at_any_stage_of_the_watchdogs_work(
     any_server: Server, key: str, how: str, seconds: float
 ) -> None:
-    done = run_program(ENDS, any_server.port, f"{key}", how, seconds, flags=("-W", "error"), timeout=20)
+    done = run_program(
+        EXITS_AFTER_A_STALL, any_server.port, f"{key}", how, seconds, flags=("-W", "error"), timeout=20
+    )
     assert done.returncode == 0, done.stderr
-    # A busy machine may cost the lease, which is short.
-    said = [
+    # On a busy machine, the short lease may expire.
+    errors = [
         line for line in done.stderr.splitlines() if "loop blocked" not in line and "was lost" not in line
     ]
-    assert said == [] or how == "exit"
+    assert errors == [] or how == "exit"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
 @pytest.mark.wall_clock
-def test_beside_greenlets_a_blocked_loop_keeps_its_lock(any_server: Server, key: str, library: str) -> None:
-    """They would be blocked with it. Whatever the lock needs, as a look-up of "localhost", happens on other threads."""
-    if (
-        importlib.util.find_spec(library) is None
-    ):  # once imported, eventlet warns at every fork of this process
+def test_a_blocked_loop_keeps_its_lock_among_greenlets(any_server: Server, key: str, library: str) -> None:
+    """Greenlets are blocked together with the loop, so the watchdog and its DNS lookup need system threads."""
+    # Once imported, eventlet would warn at every fork of this process.
+    if importlib.util.find_spec(library) is None:
         pytest.skip(f"{library} is not installed")
     source = """
 import importlib, sys, time
@@ -308,7 +307,7 @@ async def main():
     client = redis.asyncio.Redis(host="localhost", port=port)
     async with client, Redisson(client, key, ex=1) as lock:
         end = time.monotonic() + 1.5
-        while time.monotonic() < end:  # sleep() would run others
+        while time.monotonic() < end:  # sleep() would let other greenlets run
             pass
         assert lock.is_locked()
         assert stats(client)["standby_renewals"] > 0
@@ -324,10 +323,8 @@ asyncio.run(main())
 @pytest.mark.parametrize("moment", ["_is_owned", "_acquire_restore"])  # of threading, while start() waits
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_a_signal_that_comes_while_the_thread_starts(
-    any_server: Server, key: str, error: str, moment: str
-) -> None:
-    """What its handler raises leaves the loop, and the thread renews the lock all the same if the loop goes on."""
+def test_a_signal_while_the_thread_starts(any_server: Server, key: str, error: str, moment: str) -> None:
+    """The handler's exception leaves the loop. If the loop is resumed, the watchdog still renews the lock."""
     source = """
 import asyncio, os, signal, sys, threading, time
 from unittest import mock

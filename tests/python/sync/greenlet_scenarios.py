@@ -82,7 +82,7 @@ def raises(error, function):
 
 
 def every_lock(client, prefix=key):
-    """Each admits one holder. redis-py's shows that the combination of patches is usable at all."""
+    """Return locks that each admit one holder. redis-py's shows that the combination of patches is usable at all."""
     return {
         "redis-py": client.lock(f"{prefix}-theirs", timeout=60, sleep=0.002),
         "Lock": sync.Lock(client, f"{prefix}-lock"),
@@ -139,7 +139,7 @@ def each_greenlet_is_an_owner():
     rlock, both, permits = sync.RLock(client, key), sync.ReadWriteLock(client, key + "-rw"), key + "-permits"
     semaphore = sync.Semaphore(client, permits, 2)
 
-    def stranger():
+    def other_greenlet():
         assert not rlock.acquire(blocking=False) and raises(LockError, rlock.release)
         assert not both.write.acquire(blocking=False) and raises(LockError, both.read.release)
         return semaphore.acquire()
@@ -147,7 +147,7 @@ def each_greenlet_is_an_owner():
     def owner():
         with rlock, rlock, both.read:
             own = semaphore.acquire()
-            (other,) = together(stranger)
+            (other,) = together(other_greenlet)
             semaphore.release()
             assert not own.is_locked() and other.is_locked()
             other.release()
@@ -195,7 +195,7 @@ def the_pool_stays_usable():
     """The I/O thread sends some queries through the client's pool, and gevent's sockets belong to one thread."""
     fresh, other = connect(), connect()
 
-    def ask_slowly():
+    def send_blocking_command():
         assert fresh.blpop([key + "-empty"], 0.01) is None
 
     with sync.Lock(fresh, key):
@@ -204,12 +204,12 @@ def the_pool_stays_usable():
             assert raises(RuntimeError, sync.Lock(fresh, key, timeout=60).acquire)
             assert raises(RuntimeError, sync.Lock(other, key).acquire)
             fresh, other = other, fresh
-            ask_slowly()
+            send_blocking_command()
             fresh, other = other, fresh
 
 
 def in_system_threads(*functions):
-    """Start the functions, and return one that waits for them."""
+    """Start each function in a system thread, and return a function that waits for all of them."""
     outcomes = []
 
     def run(function):

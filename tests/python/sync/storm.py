@@ -32,14 +32,14 @@ from aioredlock_c.sync import Lock
 
 THREADS = 4
 LEASE = 3600  # seconds
-PATIENCE = 60  # seconds
+TIMEOUT = 60  # seconds
 MIN_FAULTS, MIN_BLOCKS = 3, 30  # of each kind, and of each thread, however slow the machine is
 # Both long keys overflow a small send buffer. Behind the longer one, the engine sends nothing until the reply.
 KEY_PADDINGS = [0] * 10 + [5_000, 50_000]
 
 
 class TimeLimitError(Exception):
-    """What a signal handler raises, like Celery's soft time limit."""
+    """Raised by a signal handler, like Celery's soft time limit."""
 
 
 class Storm:
@@ -47,8 +47,8 @@ class Storm:
         self.admin = redis.Redis(port=port, client_name="admin")
         # Two sessions, so that locks meet on the server as well as in one engine.
         self.clients = [
-            redis.Redis(port=port, socket_timeout=PATIENCE),
-            redis.Redis(unix_socket_path=unix_path, socket_timeout=PATIENCE),
+            redis.Redis(port=port, socket_timeout=TIMEOUT),
+            redis.Redis(unix_socket_path=unix_path, socket_timeout=TIMEOUT),
         ]
         self.directory, self.counts = directory, collections.Counter()
         self.finishing, self.interruptible = False, False
@@ -128,7 +128,7 @@ class Storm:
 
     def fork(self):
         if (child := os.fork()) == 0:
-            signal.alarm(PATIENCE)
+            signal.alarm(TIMEOUT)
             for _ in range(5):
                 self.use_lock("child")
             self.await_releases()
@@ -158,14 +158,14 @@ class Storm:
             time.sleep(random.uniform(0, 0.01))
         self.finishing = True
 
-    # ---- the whole ----
+    # ---- the run ----
 
     def sessions(self):
         return list(filter(None, map(session_of, self.clients)))
 
     def await_releases(self):
         on_loop(int)  # after the rollbacks
-        eventually(lambda: all(session._is_idle() for session in self.sessions()), PATIENCE, "not idle")
+        eventually(lambda: all(session._is_idle() for session in self.sessions()), TIMEOUT, "not idle")
 
     def descriptors(self):
         """Return the number of open descriptors without a lock connection."""
@@ -210,7 +210,7 @@ def fail(error):
 def main():
     port, unix_path, seconds, faults = sys.argv[1:]
     faulthandler.register(signal.SIGALRM, chain=True)  # a hang ends the process, with every thread's stack
-    signal.alarm(int(float(seconds)) + 2 * PATIENCE)
+    signal.alarm(int(float(seconds)) + 2 * TIMEOUT)
     logging.disable(logging.WARNING)
     warnings.filterwarnings("ignore", ".*use of fork", DeprecationWarning)
     threading.excepthook = lambda hook: fail(hook.exc_value)

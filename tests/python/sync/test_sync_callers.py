@@ -1,4 +1,4 @@
-"""What runs on the calling thread: observers, queries, and the rollback of an interrupted acquire."""
+"""Python code on the calling thread: observers, queries, and the rollback of an interrupted acquire."""
 
 import contextvars
 import signal

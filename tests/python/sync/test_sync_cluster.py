@@ -1,4 +1,4 @@
-"""`aioredlock_c.sync.Lock` on a cluster: each on the node that has its key, wherever that is."""
+"""`aioredlock_c.sync.Lock` on a cluster: each lock uses the node that serves its key."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("kind", [redis.RedisCluster, valkey.ValkeyCluster])
-def test_on_all_nodes(cluster: Cluster, kind: Any) -> None:
+def test_threads_exclude_each_other_on_all_nodes(cluster: Cluster, kind: Any) -> None:
     client, count = kind(host=HOST, port=cluster.primaries[0].port), [0] * 5
 
     def work(number: int) -> None:
@@ -40,7 +40,7 @@ def test_on_all_nodes(cluster: Cluster, kind: Any) -> None:
     assert count == [40] * 5
 
 
-def test_any_node_tells_who_has_a_lock(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_who_and_release_work_through_any_node(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     client: Any = redis.RedisCluster(host=HOST, port=cluster.primaries[0].port)
     with pytest.raises(LockLostError, match="taken away"), Lock(client, "taken away"), Lock(client, "other"):
         for server in cluster.primaries:
@@ -56,7 +56,7 @@ def test_any_node_tells_who_has_a_lock(cluster: Cluster, capsys: pytest.CaptureF
 
 
 @pytest.mark.wall_clock
-def test_a_key_moves_and_a_replica_takes_over(cluster: Cluster) -> None:
+def test_held_locks_survive_a_slot_migration_and_a_failover(cluster: Cluster) -> None:
     client: Any = redis.RedisCluster(host=HOST, port=cluster.primaries[0].port)
     primary, replica = cluster.first_shard()
     name = next(f"{i}" for i in range(1000) if cluster.owner(client.keyslot(f"{i}")) is primary)

@@ -1,4 +1,4 @@
-"""`aioredlock_c.sync.Lock` where gevent has replaced threads by greenlets, before or after the import."""
+"""`aioredlock_c.sync.Lock` if gevent patches after the import. test_sync_patches.py has the other combinations."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ def work(lock):
             gevent.sleep(0.0005)
             count[0] = now + 1
 
-def beside():
+def run_asyncio():
     for _ in range(5):
         asyncio.run(asyncio.sleep(0.01))
 
 workers = [gevent.spawn(work, lock) for lock in [None, common] * 5]
-gevent.joinall([*workers, gevent.spawn(beside)], raise_error=True)
+gevent.joinall([*workers, gevent.spawn(run_asyncio)], raise_error=True)
 assert count == [200]
 with Lock(client, key, timeout=3, renew=True) as lock:
     while not stats(client)["renewals"]:
@@ -42,6 +42,6 @@ with Lock(client, key, timeout=3, renew=True) as lock:
 
 @pytest.mark.slow
 @pytest.mark.mutual_exclusion
-def test_greenlets(any_server: Server, key: str) -> None:
+def test_greenlets_exclude_each_other_while_another_runs_asyncio(any_server: Server, key: str) -> None:
     done = run_program(PROGRAM, any_server.port, key, flags=("-W", "ignore"))
     assert (done.returncode, done.stderr) == (0, "")

@@ -1,4 +1,4 @@
-"""redis-py's own tests of its synchronous lock, with ours. They are fetched when they run first."""
+"""Run redis-py's own tests of its synchronous lock against `sync.Lock`. They are downloaded on the first run."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from api.test_redis_py_suite import CLOCK, NO_EXPIRY, RENEWED, fetch
 from support.programs import environment
 from support.servers import Server
 
-# Cases that cannot hold, and why.
-LETS_GO = "wants the lock to stay held where release() raises: ours has let go of it"
-CANNOT = {
+# The tests that cannot pass, and why.
+ALWAYS_RELEASES = "expects the lock to stay held if release() raises, but our hold has ended"
+EXCLUDED = {
     "test_lock": NO_EXPIRY,
-    "test_default_token_is_random_uuid4": "ours are random uuids of version 8: their holder serves the queue",
+    "test_default_token_is_random_uuid4": "our tokens are UUIDs of version 8, which mark holders that serve the queue",
     "test_blocking_timeout": CLOCK,
     "test_context_manager_blocking_timeout": CLOCK,
-    "test_release_connection_error_preserves_lock_state": LETS_GO,
-    "test_release_does_not_clear_another_acquirers_token": LETS_GO,
+    "test_release_connection_error_preserves_lock_state": ALWAYS_RELEASES,
+    "test_release_does_not_clear_another_acquirers_token": ALWAYS_RELEASES,
     "test_extending_lock_with_no_timeout_raises_error": RENEWED,
     "test_reacquiring_lock_with_no_timeout_raises_error": RENEWED,
     "test_context_manager_reacquiring_lock_with_no_timeout_raises_error": RENEWED,
@@ -43,13 +43,13 @@ def r(request):
 
 
 @pytest.mark.slow
-def test_they_pass_with_our_lock(any_server: Server, tmp_path: Path) -> None:
-    theirs = fetch("test_lock.py").replace("from .conftest import", "from conftest import")
-    ours = theirs.replace("from redis.lock import Lock\n", "from aioredlock_c.sync import Lock\n")
-    assert ours != theirs
-    (tmp_path / "test_lock.py").write_text(ours)
+def test_redis_pys_tests_pass_with_the_synchronous_lock(any_server: Server, tmp_path: Path) -> None:
+    original = fetch("test_lock.py").replace("from .conftest import", "from conftest import")
+    patched = original.replace("from redis.lock import Lock\n", "from aioredlock_c.sync import Lock\n")
+    assert patched != original
+    (tmp_path / "test_lock.py").write_text(patched)
     (tmp_path / "conftest.py").write_text(CONFTEST.replace("PORT", str(any_server.port)))
-    skipped = [f"--deselect=test_lock.py::TestLock::{name}" for name in CANNOT]
+    skipped = [f"--deselect=test_lock.py::TestLock::{name}" for name in EXCLUDED]
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *skipped, "test_lock.py"]
     done = subprocess.run(
         command, cwd=tmp_path, env=environment(), capture_output=True, text=True, timeout=120

@@ -1,4 +1,4 @@
-"""`aioredlock_c.sync.Lock` on a master that sentinels name."""
+"""`aioredlock_c.sync.Lock` with a Sentinel client."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_a_held_lock_moves_in_a_failover(watched: Watched) -> None:
         watched.failover()
         eventually(lambda: watched.master() is not former, PATIENCE)
         begin = time.monotonic()
-        # A renewal there: the lease that was copied has less than its whole length left.
+        # Only a renewal on the new primary restores the whole TTL.
         eventually(lambda: watched.master().admin().pttl("moves") > 9_900, PATIENCE)
         assert time.monotonic() - begin < 3
         lock.ensure_held()

@@ -1,4 +1,4 @@
-"""Hundreds of bad replies over the wire: each a clear error of the client's library, and then all is well."""
+"""Hundreds of generated bad replies. Each raises an error of the client's library, and the next lock works."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from transport.test_server_errors import check_text, client_to
 
 from aioredlock_c import LockNotOwnedError, Redisson
 
-TOGETHER = 40  # so many clients at a time
+CONCURRENT_CLIENTS = 40
 FAILURES = (redis.exceptions.RedisError,)
 
 
 class Bad(NamedTuple):
-    """An answer to one verb that no server gives; each strategy is of one sort."""
+    """An invalid reply to one verb."""
 
     verb: str
     answer: object
@@ -34,7 +34,7 @@ def line(text: st.SearchStrategy[bytes]) -> SearchStrategy[bytes]:
 
 WORD = st.text(st.characters(min_codepoint=33, max_codepoint=126), max_size=12).map(str.encode)
 NUMBER = st.integers(-(10**22), 10**22).map(lambda number: str(number).encode())
-# What begins as no reply does; nothing of it ends a line too soon to be seen.
+# Bytes whose first one is not a RESP type.
 GARBAGE = st.binary(min_size=1, max_size=60).filter(lambda data: data[:1] not in b"+-:$*_#,(=%~>|!.")
 STATUS = line(WORD.filter(lambda word: word != b"OK").map(lambda word: b"+" + word))
 NOT_A_NUMBER = line(st.builds(b"".join, st.tuples(st.sampled_from([b":", b"$", b"*"]), WORD))).filter(
@@ -61,21 +61,21 @@ HALF = st.tuples(
     ),
     st.sampled_from([CLOSE, RESET]),
 ).map(list)
-NEVER = st.one_of(GARBAGE, STATUS, NOT_A_NUMBER, BULK, TOO_LARGE, ARRAY, BULK_WITHOUT_END, HALF)
+NEVER_VALID = st.one_of(GARBAGE, STATUS, NOT_A_NUMBER, BULK, TOO_LARGE, ARRAY, BULK_WITHOUT_END, HALF)
 
-SORTS: dict[str, tuple[SearchStrategy[Any], int]] = {
-    "TRY": (NEVER | OTHER_INTEGER | st.sampled_from([b":0\r\n", b":1\r\n"]), 80),
-    "RENEW": (NEVER | OTHER_INTEGER | st.sampled_from([b"+OK\r\n", b"$-1\r\n"]), 50),
-    "RELEASE": (NEVER | OTHER_INTEGER | st.sampled_from([b"+OK\r\n", b"$-1\r\n"]), 50),
+STRATEGIES: dict[str, tuple[SearchStrategy[Any], int]] = {
+    "TRY": (NEVER_VALID | OTHER_INTEGER | st.sampled_from([b":0\r\n", b":1\r\n"]), 80),
+    "RENEW": (NEVER_VALID | OTHER_INTEGER | st.sampled_from([b"+OK\r\n", b"$-1\r\n"]), 50),
+    "RELEASE": (NEVER_VALID | OTHER_INTEGER | st.sampled_from([b"+OK\r\n", b"$-1\r\n"]), 50),
 }
-# Texts of errors: any bytes are one.
+# An error reply may have any text.
 ERROR = line(st.binary(max_size=60).map(lambda text: b"-" + text)).filter(
     lambda text: not text.startswith((b"-NOSCRIPT", b"-WRONGTYPE"))
 )
 
 
-async def works(client: Any, key: str) -> None:
-    """A lock can be had: soon, for a server that broke connection after connection is dialled with pauses."""
+async def assert_lock_works(client: Any, key: str) -> None:
+    """Acquire a lock. This may take a moment, because reconnects back off after repeated failures."""
     end = time.monotonic() + 2
     while True:
         try:
@@ -87,12 +87,12 @@ async def works(client: Any, key: str) -> None:
 
 
 def key_of(asked: Asked) -> str:
-    """The key of a lock that a command is about."""
+    """Return the name of the lock that a command refers to."""
     return asked.words[1 if asked.verb == "TRY" else 3].decode().removeprefix("redisson:")
 
 
-async def meet(server: ScriptedServer, bad: dict[str, Bad], key: str) -> None:
-    """A client meets its bad reply, as often as it asks; then, from the healthy server, it gets its lock."""
+async def check_reply(server: ScriptedServer, bad: dict[str, Bad], key: str) -> None:
+    """Check that a call fails while the server repeats the bad reply, and that the client works afterwards."""
     client = client_to(server, socket_timeout=0.6)
     lock = Redisson(client, key=key, ex=30)
     verb, answer = bad[key]
@@ -108,40 +108,42 @@ async def meet(server: ScriptedServer, bad: dict[str, Bad], key: str) -> None:
         pytest.fail(f"{verb} answered {answer!r:.100} gave {result!r}")
     assert lock.is_locked() is (verb == "RENEW")
     del bad[key]
-    await works(client, key + "-2")
+    await assert_lock_works(client, key + "-2")
     if lock.is_locked():
         await lock.release()
     await client.aclose()
 
 
-async def meet_all(found: list[Bad], key: str) -> None:
+async def check_replies(found: list[Bad], key: str) -> None:
     bad = {f"{key}-{number}": one for number, one in enumerate(found)}
 
     def script(asked: Asked) -> object:
         verb, answer = bad.get(key_of(asked), ("", None))
         if verb == "TRY" and asked.verb == "RENEW":
-            return b":0\r\n"  # what is in doubt was not granted
+            return b":0\r\n"  # the attempt with the bad reply has not set the key
         return answer if asked.verb == verb else GOOD[asked.verb]
 
     keys = list(bad)
     with ScriptedServer(script) as server:
-        for first in range(0, len(keys), TOGETHER):
-            await asyncio.gather(*(meet(server, bad, name) for name in keys[first : first + TOGETHER]))
+        for first in range(0, len(keys), CONCURRENT_CLIENTS):
+            await asyncio.gather(
+                *(check_reply(server, bad, name) for name in keys[first : first + CONCURRENT_CLIENTS])
+            )
 
 
 @pytest.mark.slow
 @pytest.mark.exact
-@pytest.mark.parametrize("verb", list(SORTS))
+@pytest.mark.parametrize("verb", list(STRATEGIES))
 @pytest.mark.wall_clock
 def test_bad_replies(key: str, verb: str) -> None:
-    strategy, many = SORTS[verb]
-    asyncio.run(meet_all([Bad(verb, answer) for answer in drawn(strategy, many)], key))
+    strategy, many = STRATEGIES[verb]
+    asyncio.run(check_replies([Bad(verb, answer) for answer in drawn(strategy, many)], key))
 
 
 @pytest.mark.wall_clock
-def test_any_text_of_an_error(key: str) -> None:
-    asyncio.run(meet_all([Bad("TRY", answer) for answer in drawn(ERROR, 40)], key))
+def test_an_error_reply_with_any_text(key: str) -> None:
+    asyncio.run(check_replies([Bad("TRY", answer) for answer in drawn(ERROR, 40)], key))
 
 
 def test_enough_replies_are_tried() -> None:
-    assert sum(many for _, many in SORTS.values()) + 40 >= LEAST["replies"]
+    assert sum(many for _, many in STRATEGIES.values()) + 40 >= LEAST["replies"]

@@ -1,4 +1,4 @@
-"""Every client that is supported: ours is one more connection, opened as the client would open it."""
+"""Every supported client. The lock connection is an extra one, which is opened with the client's settings."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def without_protocol(library: str, server: Server) -> Any:
 
 
 Make = Callable[[str, Server], Any]
-# name -> (how to make it, what CLIENT LIST must show of our connection)
+# name -> (a function that creates the client, the fields that CLIENT LIST must show for the lock connection)
 ROWS: dict[str, tuple[Make, dict[str, str]]] = {
     "url": (lambda lib, server: by_url(lib, server), {"db": "0"}),
     "url with database": (lambda lib, server: by_url(lib, server, 3), {"db": "3"}),
@@ -150,10 +150,10 @@ each_library = pytest.mark.parametrize("library", list(LIBRARIES))
 
 @pytest.fixture
 def joe(any_server: Server) -> Iterator[None]:
-    """A user of the server with a password and with no more rights than a lock and a greeting need."""
+    """Create a user with a password, and with only the permissions that a lock and the handshake need."""
     admin = any_server.admin()
-    rights = "+set +get +del +pexpire +pttl +eval +evalsha +select".split()
-    admin.acl_setuser("joe", enabled=True, passwords=[f"+{PASSWORD}"], keys=["redisson:*"], commands=rights)
+    commands = "+set +get +del +pexpire +pttl +eval +evalsha +select".split()
+    admin.acl_setuser("joe", enabled=True, passwords=[f"+{PASSWORD}"], keys=["redisson:*"], commands=commands)
     yield
     admin.acl_deluser("joe")
 
@@ -184,7 +184,7 @@ def test_a_lock_through_each_client(
 
 
 @each_library
-def test_a_password_alone(run: Run, any_server: Server, key: str, library: str) -> None:
+def test_a_password_without_a_user_name(run: Run, any_server: Server, key: str, library: str) -> None:
     with running_server(any_server.kind, "--requirepass", PASSWORD) as server:
 
         async def main() -> None:
@@ -199,17 +199,17 @@ def test_a_password_alone(run: Run, any_server: Server, key: str, library: str) 
         run(main)
 
 
-# ---- what cannot be served ----
+# ---- unsupported clients ----
 
 
 class _Wrapper:
-    """Looks like a client and is none."""
+    """Has a `connection_pool`, but is not a client."""
 
     def __init__(self) -> None:
         self.connection_pool = object()
 
 
-def _on_server_close() -> Iterator[Any]:
+def _unsupported_clients() -> Iterator[Any]:
     for library in LIBRARIES:
         yield pytest.param(
             lambda lib=library: client_class(lib), "the class", id=f"{library}: the class itself"
@@ -228,8 +228,10 @@ def _on_server_close() -> Iterator[Any]:
     yield pytest.param(object, "object", id="object")
 
 
-@pytest.mark.parametrize(("make", "named"), list(_on_server_close()))
-def test_what_cannot_be_served_is_refused_with_what_can(make: Callable[[], Any], named: str) -> None:
+@pytest.mark.parametrize(("make", "named"), list(_unsupported_clients()))
+def test_an_unsupported_client_raises_an_error_that_lists_the_supported_ones(
+    make: Callable[[], Any], named: str
+) -> None:
     async def main() -> None:
         client = make()
         with pytest.raises(TypeError) as caught:
@@ -248,7 +250,7 @@ def test_what_cannot_be_served_is_refused_with_what_can(make: Callable[[], Any],
 @pytest.mark.parametrize("part", ["pipeline", "pubsub", "monitor"])
 @each_library
 def test_a_part_of_a_client_is_refused(library: str, part: str) -> None:
-    """It has the client's pool, but answers no commands as the client does."""
+    """These objects have the client's pool, but do not execute commands as the client does."""
 
     async def main() -> None:
         client = client_class(library)()
@@ -281,7 +283,7 @@ def test_a_connection_without_a_socket_is_refused_when_it_has_connected(
     run: Run, any_server: Server, key: str
 ) -> None:
     class Tunnel(redis.asyncio.Connection):
-        """Connects through something that is no stream of asyncio's."""
+        """Connects without asyncio's streams."""
 
         async def connect(self, *_: Any, **__: Any) -> None:
             self._reader = self._writer = unittest.mock.MagicMock(spec=["close"])
@@ -296,7 +298,7 @@ def test_a_connection_without_a_socket_is_refused_when_it_has_connected(
 
 
 def hiding(base: type[Any], name: str) -> type[Any]:
-    """The class as another version of the library may have it: this attribute is there for the library alone."""
+    """Derive a class that seems to lack an attribute, as in another version of the library. redis-py still sees it."""
 
     class Other(base):  # type: ignore[misc]
         def __getattribute__(self, wanted: str) -> Any:
@@ -311,7 +313,7 @@ def hiding(base: type[Any], name: str) -> type[Any]:
     "hidden",
     ["connection_pool", "connection_class", "connection_kwargs", "_parser", "_reader", "_writer", "_connect"],
 )
-def test_the_relay_serves_a_version_of_the_library_that_is_not_known(
+def test_an_unknown_version_of_the_library_falls_back_to_the_relay(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture, hidden: str
 ) -> None:
     client_class, pool_class, connection_class = (
@@ -338,12 +340,12 @@ def test_the_relay_serves_a_version_of_the_library_that_is_not_known(
     run(main)
 
 
-# ---- beside the client's own connections ----
+# ---- the lock connection and the client's pool ----
 
 
 @each_library
 @pytest.mark.parametrize("kind", ["ConnectionPool", "BlockingConnectionPool"])
-def test_our_connection_does_not_count_against_the_pool(
+def test_the_lock_connection_does_not_count_against_the_pool(
     run: Run, any_server: Server, key: str, library: str, kind: str
 ) -> None:
     options = {"timeout": 0.2} if kind == "BlockingConnectionPool" else {}
@@ -378,7 +380,7 @@ def test_clients_of_one_pool_share_a_connection(run: Run, any_server: Server, ke
 
 
 @each_library
-def test_the_connection_closes_when_its_client_is_gone(
+def test_the_connection_closes_when_its_client_is_collected(
     run: Run, any_server: Server, key: str, library: str
 ) -> None:
     async def main() -> None:
@@ -387,7 +389,7 @@ def test_the_connection_closes_when_its_client_is_gone(
             assert len(any_server.new_connections()) == 1
         await close_client(client)
         del client
-        await iterations(2)  # what the loop still holds of the release
+        await iterations(2)  # the loop still refers to the release
         gc.collect()
         await aeventually(lambda: not any_server.new_connections(), what="our connection outlives its client")
 
@@ -415,7 +417,7 @@ def test_a_held_lock_keeps_its_client_and_its_connection(
 
 
 @each_library
-def test_aclose_releases_and_closes_and_the_client_goes_on(
+def test_aclose_releases_and_disconnects_and_the_client_stays_usable(
     run: Run, any_server: Server, key: str, library: str
 ) -> None:
     async def main() -> None:
@@ -440,7 +442,7 @@ def test_aclose_releases_and_closes_and_the_client_goes_on(
     run(main)
 
 
-def test_a_long_lease_leaves_the_loop_in_peace(run: Run, any_server: Server, key: str) -> None:
+def test_a_long_lease_does_not_keep_waking_the_loop(run: Run, any_server: Server, key: str) -> None:
     async def main(client: Any) -> None:
         async with Redisson(client, key=key, ex=300):
             connection: Any = _core._session_of(client.connection_pool)
@@ -464,7 +466,7 @@ def test_a_long_lease_leaves_the_loop_in_peace(run: Run, any_server: Server, key
 
 
 @pytest.mark.wall_clock
-def test_an_idle_connection_closes_and_a_held_one_does_not(run: Run, any_server: Server, key: str) -> None:
+def test_an_idle_connection_closes_unless_a_lock_is_held(run: Run, any_server: Server, key: str) -> None:
     async def main(client: Any) -> None:
         lock = Redisson(client, key=key, ex=3)
         assert await lock.acquire()
@@ -483,59 +485,64 @@ def test_an_idle_connection_closes_and_a_held_one_does_not(run: Run, any_server:
     run(main, any_server)
 
 
-# ---- what is read from a client ----
+# ---- settings that are read from a client ----
 
 
-def told(client: Any) -> DirectRoute:
+def direct_route(client: Any) -> DirectRoute:
     found = route_of(client, pools_of(client)[0])
     assert isinstance(found, DirectRoute)
     return found
 
 
 @each_library
-def test_the_deadlines_are_the_clients(any_server: Server, library: str) -> None:
+def test_the_timeouts_come_from_the_client(any_server: Server, library: str) -> None:
     async def main() -> None:
-        none = told(tcp(library, any_server, socket_timeout=None, socket_connect_timeout=None))
+        none = direct_route(tcp(library, any_server, socket_timeout=None, socket_connect_timeout=None))
         assert (none.reply_timeout, none.connect_timeout) == (5.0, 7.5)
-        both = told(tcp(library, any_server, socket_timeout=2, socket_connect_timeout=3))
+        both = direct_route(tcp(library, any_server, socket_timeout=2, socket_connect_timeout=3))
         assert (both.reply_timeout, both.connect_timeout) == (2.0, 4.0)
         url = f"redis://{any_server.host}:{any_server.port}/0?socket_timeout=0.5&socket_connect_timeout=0.25"
-        query = told(LIBRARIES[library].from_url(url))
+        query = direct_route(LIBRARIES[library].from_url(url))
         assert (query.reply_timeout, query.connect_timeout) == (0.5, 0.5)
-        endless = told(tcp(library, any_server, socket_timeout=float("inf")))
+        endless = direct_route(tcp(library, any_server, socket_timeout=float("inf")))
         assert endless.reply_timeout == 1e6
 
     asyncio.run(main())
 
 
 @pytest.mark.parametrize("library", [name for name in LIBRARIES if name != "aioredis"])
-def test_the_retry_policy_is_the_clients(any_server: Server, library: str) -> None:
+def test_the_retry_budget_comes_from_the_client(any_server: Server, library: str) -> None:
     retry = importlib.import_module(f"{library}.asyncio.retry").Retry
     backoff = importlib.import_module(f"{library}.backoff")
 
     async def main() -> None:
-        three = told(tcp(library, any_server, retry=retry(backoff.ConstantBackoff(0.25), 3)))
+        three = direct_route(tcp(library, any_server, retry=retry(backoff.ConstantBackoff(0.25), 3)))
         assert three.retry_budget == 0.75
-        growing = told(tcp(library, any_server, retry=retry(backoff.ExponentialBackoff(cap=1, base=0.1), 4)))
+        growing = direct_route(
+            tcp(library, any_server, retry=retry(backoff.ExponentialBackoff(cap=1, base=0.1), 4))
+        )
         assert growing.retry_budget == pytest.approx(2.4)
         for name, longest in ("FullJitter", 2.4), ("EqualJitter", 2.4), ("DecorrelatedJitter", 3.2):
             jittered = retry(getattr(backoff, f"{name}Backoff")(cap=1, base=0.1), 4)
-            assert told(tcp(library, any_server, retry=jittered)).retry_budget == pytest.approx(longest)
-        none = told(tcp(library, any_server, retry=retry(backoff.NoBackoff(), 0)))
+            assert direct_route(tcp(library, any_server, retry=jittered)).retry_budget == pytest.approx(
+                longest
+            )
+        none = direct_route(tcp(library, any_server, retry=retry(backoff.NoBackoff(), 0)))
         assert none.retry_budget == 0
-        assert told(tcp(library, any_server, retry=retry(backoff.NoBackoff(), -1))).retry_budget == math.inf
-        assert told(by_url(library, any_server)).retry_budget == 0
+        assert (
+            direct_route(tcp(library, any_server, retry=retry(backoff.NoBackoff(), -1))).retry_budget
+            == math.inf
+        )
+        assert direct_route(by_url(library, any_server)).retry_budget == 0
 
     asyncio.run(main())
 
 
 @each_library
-def test_what_is_kept_of_a_client_shows_no_secret_and_does_not_keep_it(
-    any_server: Server, library: str
-) -> None:
+def test_a_route_shows_no_password_and_does_not_keep_the_pool_alive(any_server: Server, library: str) -> None:
     async def main() -> None:
         client = tcp(library, any_server, username="joe", password=PASSWORD)
-        known: Any = told(client)
+        known: Any = direct_route(client)
         assert PASSWORD not in repr(known)
         assert known.pool() is client.connection_pool
         connection = known.make_connection()
@@ -555,7 +562,7 @@ def test_error_replies_become_the_librarys_exceptions(any_server: Server, librar
     errors = errors_of(library)
 
     async def main() -> None:
-        convert = told(tcp(library, any_server)).server_error
+        convert = direct_route(tcp(library, any_server)).server_error
         for text, name in (
             ("READONLY You can't write against a read only replica.", "ReadOnlyError"),
             ("NOPERM this user has no permissions", "NoPermissionError"),

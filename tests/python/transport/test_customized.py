@@ -74,7 +74,7 @@ def proofs(monitor):
 
 
 @pytest.mark.parametrize("kind", kinds(), ids=str)
-def test_a_stock_client_pays_nothing(run, at, kind, key):
+def test_a_stock_client_sends_no_extra_command(run, at, kind, key):
     async def main():
         async with kind.opened(at) as client:
             await kind.lock_once(client, key)

@@ -1,4 +1,4 @@
-"""Servers that never stop talking: in the greeting, between commands, byte by byte. Memory stays flat."""
+"""Servers that send data without end: in the handshake, between commands, or byte by byte. Memory stays flat."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from transport.test_server_errors import FLOOD, HOSTILE, check_text, client_to
 
 from aioredlock_c import Redisson
 
-GROWTH = 12 << 20  # bytes: far below what the floods say, above what an allocator keeps
+GROWTH = 12 << 20  # bytes: far less than the floods send, and more than an allocator retains
 ERRORS = (redis.exceptions.RedisError,)
 
 
 @asynccontextmanager
 async def flat_memory() -> AsyncIterator[None]:
-    """Watches the process's memory, for the length of a block, in each iteration of the loop."""
+    """Fail if the memory of the process grows too much at any time during the block."""
     process = psutil.Process(os.getpid())
     before = peak = process.memory_info().rss
     done = False
@@ -46,8 +46,8 @@ async def flat_memory() -> AsyncIterator[None]:
     assert peak - before < GROWTH, f"{(peak - before) >> 20} MiB more"
 
 
-async def fails(server: ScriptedServer, key: str, limit: float) -> None:
-    """An acquire fails, with the client's own error, within the client's own times."""
+async def assert_acquire_fails(server: ScriptedServer, key: str, limit: float) -> None:
+    """Assert that an acquire raises an error of the client's library within `limit` seconds."""
     client = client_to(server)
     begin = time.monotonic()
     with pytest.raises(ERRORS) as caught:
@@ -57,7 +57,7 @@ async def fails(server: ScriptedServer, key: str, limit: float) -> None:
     await client.aclose()
 
 
-async def works(server: ScriptedServer, key: str) -> None:
+async def assert_lock_works(server: ScriptedServer, key: str) -> None:
     client = client_to(server)
     async with Redisson(client, key=key) as lock:
         assert lock is not None
@@ -82,7 +82,7 @@ DRIPS = {
 @pytest.mark.exact
 @pytest.mark.wall_clock
 def test_a_reply_that_comes_byte_by_byte_and_never_ends(run: Run, key: str) -> None:
-    """Each byte in time, the reply never: it is the whole reply that has a deadline."""
+    """Each byte arrives in time, but the timeout applies to the whole reply."""
 
     async def one(name: str, few: asyncio.Semaphore) -> None:
         healthy = False
@@ -92,11 +92,11 @@ def test_a_reply_that_comes_byte_by_byte_and_never_ends(run: Run, key: str) -> N
                 return b":0\r\n" if asked.verb == "RENEW" and not healthy else GOOD[asked.verb]
             return [Drip(DRIPS[name])]
 
-        async with few:  # their threads take the processor from each other
+        async with few:  # the servers' threads compete for the CPU
             with ScriptedServer(script) as server:
-                await fails(server, key, 1.0 + SLACK)
+                await assert_acquire_fails(server, key, 1.0 + SLACK)
                 healthy = True
-                await works(server, key + "-2")
+                await assert_lock_works(server, key + "-2")
 
     async def main() -> None:
         few = asyncio.Semaphore(2)
@@ -112,7 +112,7 @@ def test_a_reply_that_comes_byte_by_byte_and_never_ends(run: Run, key: str) -> N
 )
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_memory_stays_flat_while_a_flood_comes(run: Run, key: str, name: str) -> None:
+def test_memory_stays_flat_during_a_flood(run: Run, key: str, name: str) -> None:
     def script(asked: Asked) -> object:
         if asked.verb == "TRY":
             return HOSTILE[name]
@@ -122,12 +122,12 @@ def test_memory_stays_flat_while_a_flood_comes(run: Run, key: str, name: str) ->
         with ScriptedServer(script) as server:
             async with flat_memory():
                 for number in range(2):
-                    await fails(server, f"{key}-{number}", 1.0 + SLACK)
+                    await assert_acquire_fails(server, f"{key}-{number}", 1.0 + SLACK)
 
     run(main)
 
 
-# ---- a server that talks before it is asked ----
+# ---- a server that sends data before the first command ----
 
 FIRST: dict[str, object] = {
     "replies": [b"+OK\r\n" * 1000 for _ in range(50)],
@@ -143,28 +143,28 @@ FIRST: dict[str, object] = {
 @pytest.mark.exact
 @pytest.mark.parametrize("name", list(FIRST))
 @pytest.mark.wall_clock
-def test_a_flood_instead_of_a_greeting(run: Run, key: str, name: str) -> None:
-    """The client's library reads the greeting; no command of a lock is sent to such a server."""
+def test_a_flood_instead_of_a_handshake(run: Run, key: str, name: str) -> None:
+    """The client's library performs the handshake. No lock command is sent to such a server."""
 
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb], first=FIRST[name]) as server:
-            await fails(server, key, 2.0 + SLACK)
+            await assert_acquire_fails(server, key, 2.0 + SLACK)
             assert not server.of("TRY")
 
     run(main)
 
 
-# ---- a server that talks all the time ----
+# ---- a server that keeps sending unsolicited replies ----
 
 
 @pytest.mark.parametrize(
-    "talk",
+    "reply",
     [b"+OK\r\n", b":1\r\n", b"$-1\r\n", b"-ERR you\r\n", b"\xff"],
     ids=["ok", "one", "nil", "error", "ff"],
 )
 @pytest.mark.wall_clock
-def test_replies_that_nobody_asked_for_without_end(run: Run, key: str, talk: bytes) -> None:
-    """A lease outlives it: each connection that talks out of turn is dropped, and the next one renews."""
+def test_a_lease_survives_floods_of_unsolicited_replies(run: Run, key: str, reply: bytes) -> None:
+    """Each flooded connection is closed, and the next one renews the lease."""
 
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb], queue=True) as server:
@@ -172,8 +172,8 @@ def test_replies_that_nobody_asked_for_without_end(run: Run, key: str, talk: byt
             async with flat_memory(), Redisson(client, key=key, ex=1.5) as lock:
                 for _ in range(4):
                     flooded = server.opened
-                    server.say(talk * 5000)
-                    # Not sooner: in a greeting it would be a refused login, and those pause for a second.
+                    server.say(reply * 5000)
+                    # A flood during the handshake would count as failed authentication, with a backoff of a second.
                     await aeventually(lambda: any(asked.connection > flooded for asked in server.of("RENEW")))  # noqa: B023
                 assert lock.is_locked()
             await client.aclose()
@@ -182,8 +182,8 @@ def test_replies_that_nobody_asked_for_without_end(run: Run, key: str, talk: byt
 
 
 @pytest.mark.wall_clock
-def test_many_clients_of_a_hostile_server_at_once(run: Run, key: str) -> None:
-    """A hundred waiters of one key, ten of their own: each gets its error, and none dials in a circle."""
+def test_many_waiters_on_a_hostile_server_fail_with_few_reconnects(run: Run, key: str) -> None:
+    """A hundred waiters share one key, and ten have their own."""
 
     def script(asked: Asked) -> object:
         return b":0\r\n" if asked.verb == "RENEW" else b"\x00garbage\r\n"

@@ -1,4 +1,4 @@
-"""Locks over clients that send each command themselves: fakeredis, and any callable."""
+"""Locks through a relay, which sends each command with fakeredis or with any coroutine function."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ CLIENTS: dict[str, Callable[[], Any]] = {
 
 @pytest.fixture(params=CLIENTS)
 def client(request: pytest.FixtureRequest) -> Any:
-    """Each kind of client, with a server of its own."""
+    """Each kind of client in turn, with its own fake server."""
     return CLIENTS[request.param]()
 
 
@@ -46,11 +46,11 @@ async def value_of(client: Any, key: str = "x") -> str | None:
     return value.decode() if isinstance(value, bytes) else value
 
 
-# ---- what locks do, with each client ----
+# ---- each kind of client ----
 
 
 @pytest.mark.mutual_exclusion
-def test_one_at_a_time(run: Run, client: Any) -> None:
+def test_mutual_exclusion(run: Run, client: Any) -> None:
     async def main() -> None:
         count, inside = 0, 0
 
@@ -73,7 +73,7 @@ def test_one_at_a_time(run: Run, client: Any) -> None:
     run(main)
 
 
-def test_what_is_on_the_server(run: Run, client: Any) -> None:
+def test_the_key_has_the_token_and_the_ttl(run: Run, client: Any) -> None:
     async def main() -> None:
         lock = Redisson(client, key="x", ex=5)
         assert not await lock.locked()
@@ -103,7 +103,7 @@ def test_a_lease_is_renewed(run: Run, client: Any) -> None:
 
 
 @pytest.mark.wall_clock
-def test_a_loss_is_noticed_and_says_why(run: Run, client: Any) -> None:
+def test_a_loss_is_reported_with_its_reason(run: Run, client: Any) -> None:
     async def main() -> None:
         lock = Redisson(client, key="x", ex=1)
         for command, reason in (
@@ -121,7 +121,7 @@ def test_a_loss_is_noticed_and_says_why(run: Run, client: Any) -> None:
 
 
 @pytest.mark.mutual_exclusion
-def test_redis_pys_own_lock_excludes_ours(run: Run) -> None:
+def test_redis_pys_lock_and_a_relayed_lock_exclude_each_other(run: Run) -> None:
     async def main() -> None:
         fake: Any = fakeredis.FakeAsyncRedis()
         async with fake.lock(on_server("x"), timeout=5):
@@ -186,10 +186,10 @@ def test_over_a_real_server(run: Run, any_server: Server, key: str) -> None:
     run(main, any_server)
 
 
-# ---- what is not there, and is said ----
+# ---- limitations and their messages ----
 
 
-def test_what_is_missing_is_said_once(run: Run, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_limitations_are_logged_once(run: Run, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         relay = Relay(fakeredis.FakeAsyncRedis().execute_command)
         for key in "xyz":
@@ -212,7 +212,7 @@ def test_fakeredis_without_lua(run: Run, monkeypatch: pytest.MonkeyPatch) -> Non
     run(main)
 
 
-def test_what_is_no_client() -> None:
+def test_an_unsupported_argument_raises() -> None:
     with pytest.raises(TypeError, match="synchronous"):
         Redisson(fakeredis.FakeRedis(), key="x")
     with pytest.raises(
@@ -221,11 +221,11 @@ def test_what_is_no_client() -> None:
         Relay("redis://localhost")  # type: ignore[arg-type]
 
 
-# ---- callables that do not do what they should ----
+# ---- faulty relay functions ----
 
 
 def flawed(flaw: Callable[[Execute, str, tuple[Any, ...]], Awaitable[Any]], **options: Any) -> Relay:
-    """A relay whose SET and EVAL go through `flaw(execute, command, arguments)`."""
+    """Return a relay whose SET and EVAL commands go through `flaw(execute, command, arguments)`."""
     fake: Any = fakeredis.FakeAsyncRedis()
 
     async def execute(command: str, *words: Any) -> Any:
@@ -237,7 +237,7 @@ def flawed(flaw: Callable[[Execute, str, tuple[Any, ...]], Awaitable[Any]], **op
 
 
 @pytest.mark.parametrize("error", [ValueError("a"), KeyError(3), redis.exceptions.ResponseError("no")])
-def test_what_it_raises_reaches_the_waiter_unchanged(run: Run, error: Exception) -> None:
+def test_an_exception_of_the_function_reaches_the_waiter_unchanged(run: Run, error: Exception) -> None:
     async def fail(*_: Any) -> Any:
         raise error
 
@@ -269,14 +269,14 @@ def test_a_server_without_scripts_grants_no_lock(run: Run) -> None:
     run(main)
 
 
-def test_an_error_of_several_lines_is_one_in_the_log(run: Run, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_multiline_error_is_logged_on_one_line(run: Run, caplog: pytest.LogCaptureFixture) -> None:
     async def fail(execute: Execute, command: str, words: tuple[Any, ...]) -> Any:
         if command == "EVAL":
             raise redis.exceptions.ResponseError("first\nsecond")
         return await execute(command, *words)
 
     async def main() -> None:
-        with pytest.raises(LookupError):  # which has the caller's attention: the release is only logged
+        with pytest.raises(LookupError):  # this takes precedence, so the failed release is only logged
             async with Redisson(flawed(fail), key="x"):
                 raise LookupError
         assert "first\\nsecond" in told(caplog)[-1]
@@ -287,7 +287,7 @@ def test_an_error_of_several_lines_is_one_in_the_log(run: Run, caplog: pytest.Lo
 @pytest.mark.parametrize(
     "text", ["NOREPLICAS Not enough good replicas", "NOREPLICAS: as valkey-glide has it"]
 )
-def test_an_error_that_passes_is_waited_for(run: Run, text: str) -> None:
+def test_a_transient_error_is_retried(run: Run, text: str) -> None:
     left = 3
 
     async def loads(execute: Execute, command: str, words: tuple[Any, ...]) -> Any:
@@ -304,45 +304,47 @@ def test_an_error_that_passes_is_waited_for(run: Run, text: str) -> None:
         run(main)
 
 
-class AwayError(ConnectionError):
-    """As a library that nobody here knows has it."""
+class UnavailableError(ConnectionError):
+    """The connection error of a client library that the package does not know."""
 
 
-def test_an_outage(run: Run) -> None:
+def test_an_unlimited_wait_outlasts_an_outage(run: Run) -> None:
     fake: Any = fakeredis.FakeAsyncRedis()
-    away = True
+    is_down = True
 
     async def execute(*words: Any) -> Any:
-        if away:  # the client was refused, and looks for another server
-            raise AwayError("nobody is there") from redis.exceptions.ReadOnlyError("a replica")
+        if is_down:  # the client has met a replica, and is looking for another server
+            raise UnavailableError("no server found") from redis.exceptions.ReadOnlyError("a replica")
         return await fake.execute_command(*words)
 
     async def main() -> None:
-        nonlocal away
+        nonlocal is_down
         relay = Relay(execute)
-        with pytest.raises(AwayError, match="lock 'x': nobody is there"):
+        with pytest.raises(UnavailableError, match="lock 'x': no server found"):
             await Redisson(relay, key="x").acquire()
         lock = Redisson(relay, key="x", retry_count=None)
-        patient = asyncio.create_task(lock.acquire())
+        waiter = asyncio.create_task(lock.acquire())
         await asyncio.sleep(0.3)
-        assert not patient.done()
-        away = False
-        assert await asyncio.wait_for(patient, 5)
-        away = True
+        assert not waiter.done()
+        is_down = False
+        assert await asyncio.wait_for(waiter, 5)
+        is_down = True
         await asyncio.sleep(0.05)
-        away = False
+        is_down = False
         await lock.release()
         assert await value_of(relay) is None
 
     run(main)
 
 
-def test_an_outage_that_no_waiting_can_cure(run: Run) -> None:
+def test_an_unknown_host_fails_even_an_unlimited_wait(run: Run) -> None:
     async def execute(*_: Any) -> Any:
-        raise AwayError("no such host") from socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        raise UnavailableError("no such host") from socket.gaierror(
+            socket.EAI_NONAME, "Name or service not known"
+        )
 
     async def main() -> None:
-        with pytest.raises(AwayError, match="lock 'x': no such host"):
+        with pytest.raises(UnavailableError, match="lock 'x': no such host"):
             await asyncio.wait_for(Redisson(Relay(execute), key="x", retry_count=None).acquire(), 5)
 
     run(main)
@@ -350,8 +352,8 @@ def test_an_outage_that_no_waiting_can_cure(run: Run) -> None:
 
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_a_call_that_never_returns_is_given_up(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And locks with other keys are kept meanwhile."""
+def test_a_call_that_never_returns_times_out(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Locks with other keys are renewed and acquired meanwhile."""
 
     async def hang(execute: Execute, command: str, words: tuple[Any, ...]) -> Any:
         if on_server("stuck").encode() in words:
@@ -374,7 +376,7 @@ def test_a_call_that_never_returns_is_given_up(run: Run, monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("nonsense", [7, False, b"QUEUED", [], MagicMock(), 1.0, "x" * 10_000], ids=type)
-def test_an_answer_that_cannot_be(run: Run, nonsense: Any) -> None:
+def test_an_impossible_reply_raises(run: Run, nonsense: Any) -> None:
     async def answer(*_: Any) -> Any:
         return nonsense
 
@@ -386,7 +388,7 @@ def test_an_answer_that_cannot_be(run: Run, nonsense: Any) -> None:
     run(main)
 
 
-def test_no_coroutine_function(run: Run) -> None:
+def test_a_function_that_returns_no_awaitable_raises(run: Run) -> None:
     async def main() -> None:
         with pytest.raises(TypeError, match="await"):
             await Redisson(Relay(MagicMock(return_value=None)), key="x").acquire()
@@ -396,7 +398,7 @@ def test_no_coroutine_function(run: Run) -> None:
 
 @pytest.mark.wall_clock
 def test_a_client_that_repeats_commands(run: Run) -> None:
-    """The second execution of a SET finds the key taken: by ourselves."""
+    """The second execution of a SET finds the key held, with the caller's own token."""
 
     async def twice(execute: Execute, command: str, words: tuple[Any, ...]) -> Any:
         await execute(command, *words)
@@ -413,18 +415,18 @@ def test_a_client_that_repeats_commands(run: Run) -> None:
 
 
 @pytest.mark.wall_clock
-def test_one_line_of_commands_for_each_key(run: Run) -> None:
-    under_way: list[Any] = []
+def test_each_key_has_one_command_in_flight(run: Run) -> None:
+    in_flight: list[Any] = []
     most = 0
 
     async def slow(execute: Execute, command: str, words: tuple[Any, ...]) -> Any:
         nonlocal most
         key = words[0] if command == "SET" else words[2]
-        assert key not in under_way
-        under_way.append(key)
-        most = max(most, len(under_way))
+        assert key not in in_flight
+        in_flight.append(key)
+        most = max(most, len(in_flight))
         await asyncio.sleep(random.uniform(0, 0.01))
-        under_way.remove(key)
+        in_flight.remove(key)
         return await execute(command, *words)
 
     async def work(relay: Relay, key: int) -> None:
@@ -442,8 +444,8 @@ def test_one_line_of_commands_for_each_key(run: Run) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.mutual_exclusion
-def test_no_two_holders_whatever_happens(run: Run, seed: int) -> None:
-    """Delays, lost replies, commands that are executed twice or never, cut connections."""
+def test_mutual_exclusion_under_random_faults(run: Run, seed: int) -> None:
+    """The faults are delays, lost replies, and commands that are executed twice or never."""
     chance = random.Random(seed)
     holders: dict[int, int] = {}
 
@@ -474,7 +476,7 @@ def test_no_two_holders_whatever_happens(run: Run, seed: int) -> None:
     run(main)
 
 
-def test_no_standby_thread(run: Run) -> None:
+def test_a_relay_starts_no_watchdog_thread(run: Run) -> None:
     async def main() -> None:
         async with Redisson(fakeredis.FakeAsyncRedis(), key="x"):
             assert threading.active_count() == before

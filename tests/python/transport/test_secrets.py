@@ -1,4 +1,4 @@
-"""Passwords appear nowhere, though servers and proxies repeat what they do not understand; and new ones are sent."""
+"""No error or log shows a password, even if the server echoes it. Rotated credentials reach the lock connection."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ USER, PASSWORD = "joe-of-sales", "s3cret-word\\'\""
 
 
 def unknown(words: list[bytes], cut: int = 128) -> bytes:
-    """What a server says that knows no command: it repeats the first bytes of each argument."""
+    """Return the reply to an unknown command, which echoes the first bytes of each argument."""
     said = b" ".join(b"'%s'" % word[:cut] for word in words[1:])
     return b"-ERR unknown command '%s', with args beginning with: %s\r\n" % (words[0], said)
 
@@ -45,8 +45,8 @@ def in_capitals(words: list[bytes]) -> bytes:
     return unknown(words).upper()
 
 
-def later(words: list[bytes], password: str = PASSWORD) -> bytes:
-    """It accepts each login, and repeats it afterwards."""
+def echoed_later(words: list[bytes], password: str = PASSWORD) -> bytes:
+    """Accept the credentials, and echo the password in the reply to a later command."""
     if words[0] == b"HELLO":
         return b"%1\r\n$5\r\nproto\r\n:3\r\n"
     if words[0] in (b"AUTH", b"CLIENT", b"PING", b"SELECT"):
@@ -54,13 +54,13 @@ def later(words: list[bytes], password: str = PASSWORD) -> bytes:
     return b"-ERR first you said %s, and now %s?\r\n" % (password.encode(), words[0])
 
 
-def nonsense(words: list[bytes]) -> bytes:
-    """The same, but it is no reply."""
-    return later(words).removeprefix(b"-ERR ")
+def echoed_as_garbage(words: list[bytes]) -> bytes:
+    """Like `echoed_later`, but the reply is not valid RESP."""
+    return echoed_later(words).removeprefix(b"-ERR ")
 
 
-def refused(words: list[bytes]) -> bytes:
-    return later(words).replace(b"-ERR", b"-NOAUTH")
+def echoed_as_noauth(words: list[bytes]) -> bytes:
+    return echoed_later(words).replace(b"-ERR", b"-NOAUTH")
 
 
 async def acquire(server: ScriptedServer, **login: Any) -> None:
@@ -71,7 +71,7 @@ async def acquire(server: ScriptedServer, **login: Any) -> None:
         await close_client(client)
 
 
-async def question(name: str, server: ScriptedServer, **login: Any) -> None:
+async def query(name: str, server: ScriptedServer, **login: Any) -> None:
     client = redis.asyncio.Redis(port=server.port, **login)
     try:
         await getattr(Lock(client, "no1"), name)()
@@ -86,15 +86,17 @@ async def synchronous(server: ScriptedServer, **login: Any) -> None:
 
 WAYS: dict[str, Callable[..., Any]] = {
     "acquire": acquire,
-    "locked": lambda *server, **login: question("locked", *server, **login),
-    "owner": lambda *server, **login: question("owner", *server, **login),
+    "locked": lambda *server, **login: query("locked", *server, **login),
+    "owner": lambda *server, **login: query("owner", *server, **login),
     "synchronous": synchronous,
 }
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", list(WAYS))
-@pytest.mark.parametrize("said", [unknown, cut_short, in_capitals, later, nonsense, refused])
+@pytest.mark.parametrize(
+    "said", [unknown, cut_short, in_capitals, echoed_later, echoed_as_garbage, echoed_as_noauth]
+)
 @pytest.mark.parametrize(
     "login",
     [
@@ -105,7 +107,7 @@ WAYS: dict[str, Callable[..., Any]] = {
         },
     ],
 )
-def test_a_login_that_is_repeated_by_the_server(
+def test_credentials_that_the_server_echoes_are_redacted(
     run: Run,
     caplog: pytest.LogCaptureFixture,
     login: dict[str, Any],
@@ -115,18 +117,18 @@ def test_a_login_that_is_repeated_by_the_server(
     async def main() -> None:
         with pytest.raises(redis.RedisError) as caught:
             await WAYS[way](server, **login)
-        # As tools that report errors show them: with the local variables of each frame, and all that came before.
+        # Error trackers show the local variables of each frame, and all chained exceptions.
         error: BaseException | None = caught.value
         shown = caplog.text
         while error is not None:
             report = traceback.TracebackException.from_exception(error, capture_locals=True)
-            # This test knows the password, and so does who called.
+            # The frames of this file have the password, as those of an application would.
             shown += "".join(
                 str(frame.locals) for frame in report.stack if "test_secrets" not in frame.filename
             )
             shown += str(error)
             error = error.__cause__ or error.__context__
-        assert "***" in shown or said is nonsense
+        assert "***" in shown or said is echoed_as_garbage
         assert PASSWORD[:9].lower() not in shown.lower()
 
     caplog.set_level(logging.DEBUG, "aioredlock_c")
@@ -135,13 +137,15 @@ def test_a_login_that_is_repeated_by_the_server(
         run(main)
 
 
-@pytest.mark.parametrize("said", [unknown, in_capitals, later])
+@pytest.mark.parametrize("said", [unknown, in_capitals, echoed_later])
 @pytest.mark.parametrize("what", ["who", "demo"])
 def test_commands_show_no_password(
     capsys: pytest.CaptureFixture[str], said: Callable[[list[bytes]], bytes], what: str
 ) -> None:
-    password = "s3cret-word"  # no URL can have the other one as it is
-    with ScriptedServer(lambda asked: said(asked.words, *([password] if said is later else []))) as server:
+    password = "s3cret-word"  # PASSWORD would need escaping in a URL
+    with ScriptedServer(
+        lambda asked: said(asked.words, *([password] if said is echoed_later else []))
+    ) as server:
         server.greetings = {}
         url = f"redis://{USER}:{password}@127.0.0.1:{server.port}"
         with contextlib.suppress(SystemExit):
@@ -154,7 +158,7 @@ ORDINARY = ["a", "redis", "password", "command", "connection", "6379"]
 
 
 @given(st.text(min_size=8), st.text(max_size=20), st.text(max_size=20))
-def test_whatever_is_repeated_is_hidden(password: str, before: str, after: str) -> None:
+def test_any_echoed_password_is_redacted(password: str, before: str, after: str) -> None:
     assume(not set(password) & set("*") and not password.isdigit() and password.casefold() not in _ORDINARY)
     for text in f"{before}{password}{after}", f"{before}{password}{after}".upper():
         assert password.casefold() not in hide(text, [password]).casefold()
@@ -178,17 +182,17 @@ def test_a_password_that_is_an_ordinary_word_leaves_messages_readable(password: 
 
 
 class Streaming(redis.credentials.StreamingCredentialProvider):
-    """As redis-entraid has it: it knows one listener, that of its client."""
+    """Like the provider of redis-entraid, it has only one listener: that of its client."""
 
     def __init__(self) -> None:
         self.login = ("first", PASSWORD)
-        self._told: Any = None
+        self._listener: Any = None
 
     def get_credentials(self) -> tuple[str, str]:
         return self.login
 
     def on_next(self, callback: Any) -> None:
-        self._told = callback
+        self._listener = callback
 
     def on_error(self, callback: Any) -> None:
         pass
@@ -197,19 +201,19 @@ class Streaming(redis.credentials.StreamingCredentialProvider):
         return True
 
     def renew(self) -> Any:
-        """The client's listener is told; what it returns is a coroutine where the client is asynchronous."""
+        """Notify the client's listener of new credentials. For an asyncio client, the result is a coroutine."""
         self.login = ("second", PASSWORD)
-        return self._told(SimpleToken(PASSWORD, -1, 0, {"oid": "second"}))
+        return self._listener(SimpleToken(PASSWORD, -1, 0, {"oid": "second"}))
 
 
 def two_users(server: Server) -> None:
-    """ "first" and "second", with the same password."""
+    """Create the users "first" and "second", with the same password."""
     for name in "first", "second":
         call(server, "ACL SETUSER", name, "on", f">{PASSWORD}", "~*", "&*", "+@all")
 
 
 def users(*servers: Server) -> dict[str, str]:
-    """Of the connections that are subscribed, which are those of locks: the user by port and number."""
+    """Return the user of each lock connection, by port and client ID. Only lock connections are subscribed."""
     clients = [(server.port, each) for server in servers for each in server.admin().client_list()]
     return {
         f"{port}-{each['id']}": each["user"]
@@ -220,7 +224,9 @@ def users(*servers: Server) -> dict[str, str]:
 
 @pytest.mark.portable
 @pytest.mark.wall_clock
-def test_waiters_keep_their_places_when_a_token_is_renewed(run: Run, any_server: Server, key: str) -> None:
+def test_waiters_keep_their_places_when_credentials_are_rotated(
+    run: Run, any_server: Server, key: str
+) -> None:
     async def enter(client: Any, name: str, often: int = 1) -> None:
         for _ in range(often):
             async with Lock(client, name) as lock:
@@ -249,7 +255,7 @@ def test_waiters_keep_their_places_when_a_token_is_renewed(run: Run, any_server:
     run(main)
 
 
-def test_a_synchronous_clients_token_is_renewed(any_server: Server, key: str) -> None:
+def test_a_synchronous_clients_credentials_are_rotated(any_server: Server, key: str) -> None:
     two_users(any_server)
     provider = Streaming()
     with (

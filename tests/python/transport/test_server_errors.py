@@ -1,4 +1,4 @@
-"""Servers that refuse, err, lie or babble: the library's own exception, with the key and no secret."""
+"""Error replies and invalid replies raise the library's own exception, which names the key and shows no password."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def check_text(error: BaseException, key: str) -> None:
 
 
 def few_retries(library: str) -> dict[str, Any]:
-    """Options of a client with one retry at once: the newest library has ten, with growing pauses."""
+    """Return the options of a client with one immediate retry. The newest redis-py has ten, with growing delays."""
     if library == "aioredis":
         return {}
     retry = importlib.import_module(f"{library}.asyncio.retry").Retry
@@ -157,10 +157,10 @@ def test_an_error_of_the_credential_provider_reaches_the_caller(
     run(main)
 
 
-# ---- real servers that refuse ----
+# ---- real servers that reject commands ----
 
 
-def test_out_of_memory_refuses_only_what_acquires(run: Run, server: Server, key: str) -> None:
+def test_out_of_memory_fails_only_an_acquire(run: Run, server: Server, key: str) -> None:
     async def main() -> None:
         async with client_of(server, retry=ONCE) as client:
             held = Redisson(client, key=f"{key}-held")
@@ -197,13 +197,13 @@ def test_a_replica_is_read_only(run: Run, any_server: Server, other_server: Serv
     run(main)
 
 
-@pytest.mark.parametrize("right", ["set", "eval"])
-def test_a_right_that_is_missing(run: Run, server: Server, key: str, right: str) -> None:
-    rights = [
-        f"+{name}" for name in "set get del pexpire pttl eval evalsha".split() if not name.startswith(right)
+@pytest.mark.parametrize("denied", ["set", "eval"])
+def test_a_missing_permission(run: Run, server: Server, key: str, denied: str) -> None:
+    allowed = [
+        f"+{name}" for name in "set get del pexpire pttl eval evalsha".split() if not name.startswith(denied)
     ]
     admin = server.admin()
-    admin.acl_setuser("ann", enabled=True, passwords=[f"+{PASSWORD}"], keys=["redisson:*"], commands=rights)
+    admin.acl_setuser("ann", enabled=True, passwords=[f"+{PASSWORD}"], keys=["redisson:*"], commands=allowed)
 
     async def main() -> None:
         async with client_of(server, username="ann", password=PASSWORD) as client:
@@ -224,9 +224,9 @@ def test_too_many_clients(run: Run, any_server: Server, key: str) -> None:
 
         async def main() -> None:
             async with client_of(server, retry=ONCE) as client:
-                # Where the server closes before the library has written, the library tells only that.
-                told = "max number of clients|Connection lost"
-                with pytest.raises(redis.exceptions.ConnectionError, match=told) as caught:
+                # If the server disconnects before the library has written, the library reports only that.
+                message = "max number of clients|Connection lost"
+                with pytest.raises(redis.exceptions.ConnectionError, match=message) as caught:
                     await Redisson(client, key=key).acquire()
                 check_text(caught.value, key)
                 server.admin().config_set("maxclients", 100)
@@ -237,7 +237,7 @@ def test_too_many_clients(run: Run, any_server: Server, key: str) -> None:
         run(main)
 
 
-def test_scripts_that_vanish(run: Run, server: Server, key: str) -> None:
+def test_flushed_scripts_are_sent_again(run: Run, server: Server, key: str) -> None:
     async def main() -> None:
         async with client_of(server) as client:
             for _ in range(2):
@@ -292,15 +292,15 @@ def test_an_error_reply(run: Run, key: str, call: str) -> None:
             lock = Redisson(client, key=key, ex=30)
             if call in ("release", "extend"):
                 assert await lock.acquire()
-            # After these the session dials again: that may be going on when the call's time is over.
-            dialling = (
+            # After these errors the session reconnects, which may still be in progress when the call times out.
+            reconnecting = (
                 redis.exceptions.ConnectionError if text.startswith(("READONLY", "NOAUTH")) else expected
             )
-            with pytest.raises((expected, dialling)) as caught:
+            with pytest.raises((expected, reconnecting)) as caught:
                 await (lock.extend(40) if call == "extend" else getattr(lock, call)())
             check_text(caught.value, key)
             erring = False
-            again = Redisson(client, key=f"{key}-2")  # the connection, or the next one, goes on
+            again = Redisson(client, key=f"{key}-2")  # the client still works
             assert await again.acquire() is True
             await again.release()
             if lock.is_locked():
@@ -314,7 +314,7 @@ def test_an_error_reply(run: Run, key: str, call: str) -> None:
 
 
 @pytest.mark.wall_clock
-def test_an_error_ends_every_waiter_of_the_key_and_no_other(run: Run, key: str) -> None:
+def test_an_error_fails_every_waiter_of_the_key_and_no_other(run: Run, key: str) -> None:
     def script(asked: Asked) -> object:
         if asked.verb == "TRY" and asked.words[1].endswith(b"-bad"):
             return [Pause(0.05), b"-NOPERM command not allowed\r\n"]
@@ -328,9 +328,8 @@ def test_an_error_ends_every_waiter_of_the_key_and_no_other(run: Run, key: str) 
             results = await asyncio.gather(*bad, good.acquire(), return_exceptions=True)
             assert results.pop() is True
             assert all(isinstance(error, redis.exceptions.ResponseError) for error in results)
-            assert (
-                len({id(error) for error in results}) == 10
-            )  # each its own: a traceback belongs to one task
+            # Each waiter has its own exception, because a traceback belongs to one task.
+            assert len({id(error) for error in results}) == 10
             await good.release()
             await close_client(client)
 
@@ -339,8 +338,7 @@ def test_an_error_ends_every_waiter_of_the_key_and_no_other(run: Run, key: str) 
 
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_an_error_during_a_hold_is_outlived(run: Run, key: str, caplog: pytest.LogCaptureFixture) -> None:
-    """A renewal that is refused is tried again until the lease's end."""
+def test_a_rejected_renewal_is_retried(run: Run, key: str, caplog: pytest.LogCaptureFixture) -> None:
     left = 3
 
     def script(asked: Asked) -> bytes:
@@ -364,7 +362,7 @@ def test_an_error_during_a_hold_is_outlived(run: Run, key: str, caplog: pytest.L
     assert "lost" not in caplog.text
 
 
-# ---- scripted replies: hostility ----
+# ---- scripted replies: invalid ones ----
 
 FLOOD = 1 << 20
 HOSTILE: dict[str, object] = {
@@ -392,7 +390,7 @@ FAILURES = (redis.exceptions.ConnectionError, redis.exceptions.TimeoutError, red
 
 
 def hostile(name: str, always: bool) -> ScriptedServer:
-    """Answers the first TRY, or each, so; to RENEW, which asks about a TRY in doubt, that nothing was set."""
+    """Return a server that sends this reply to the first TRY, or to each. A RENEW then finds no key."""
     bad = 0
 
     def script(asked: Asked) -> object:
@@ -405,8 +403,8 @@ def hostile(name: str, always: bool) -> ScriptedServer:
     return ScriptedServer(script)
 
 
-async def meet(name: str, always: bool, key: str) -> None:
-    """Silence costs the whole deadline of the reply; anything else is settled by the next connection."""
+async def check_hostile_reply(name: str, always: bool, key: str) -> None:
+    """Check an acquire. A missing reply costs the whole timeout; any other fault causes a reconnect at once."""
     # A connection takes three handshakes here, which must fit into the timeout on a busy machine too.
     if name in ANSWERED:
         options, limit = {"socket_timeout": 30}, 20.0
@@ -439,10 +437,10 @@ async def meet(name: str, always: bool, key: str) -> None:
     ],
 )
 def test_a_hostile_reply(run: Run, key: str, always: bool, names: list[str]) -> None:
-    """A few servers at once, for the time it takes."""
+    """Several servers run concurrently, to save time."""
 
     async def main() -> None:
-        await asyncio.gather(*(meet(name, always, key) for name in names))
+        await asyncio.gather(*(check_hostile_reply(name, always, key) for name in names))
 
     run(main)
 
@@ -492,17 +490,17 @@ def test_one_byte_at_a_time(run: Run, key: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "unasked", [b"+OK\r\n", b":1\r\n", b"$-1\r\n", b"-ERR go away\r\n", b"*0\r\n", b"\x01"]
+    "unsolicited", [b"+OK\r\n", b":1\r\n", b"$-1\r\n", b"-ERR go away\r\n", b"*0\r\n", b"\x01"]
 )
 @pytest.mark.wall_clock
-def test_a_reply_that_nobody_asked_for(run: Run, key: str, unasked: bytes) -> None:
-    """Such a connection is dropped: the next answer would be taken for another's."""
+def test_an_unsolicited_reply_causes_a_reconnect(run: Run, key: str, unsolicited: bytes) -> None:
+    """Otherwise each later reply would be matched to the wrong command."""
 
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb]) as server:
             client = client_to(server)
             async with Redisson(client, key=key, ex=10) as lock:
-                server.say(unasked)
+                server.say(unsolicited)
                 await aeventually(lambda: server.opened == 2)
                 await aeventually(lambda: server.live == 1)
                 assert lock.is_locked()
@@ -514,7 +512,9 @@ def test_a_reply_that_nobody_asked_for(run: Run, key: str, unasked: bytes) -> No
 
 
 @pytest.mark.wall_clock
-def test_the_text_of_an_unasked_error_is_told(run: Run, key: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_text_of_an_unsolicited_error_is_logged(
+    run: Run, key: str, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb]) as server:
             client = client_to(server)
@@ -533,7 +533,7 @@ def test_the_text_of_an_unasked_error_is_told(run: Run, key: str, caplog: pytest
     "first", [b"-ERR max number of clients reached\r\n", b"-DENIED running in protected mode\r\n"]
 )
 @pytest.mark.wall_clock
-def test_refused_before_a_word_was_said(run: Run, key: str, first: bytes) -> None:
+def test_an_error_before_the_first_command(run: Run, key: str, first: bytes) -> None:
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb], first=[first, CLOSE]) as server:
             client = client_to(server)
@@ -548,8 +548,8 @@ def test_refused_before_a_word_was_said(run: Run, key: str, first: bytes) -> Non
 
 
 @pytest.mark.wall_clock
-def test_more_than_was_asked_in_the_greeting(run: Run, key: str) -> None:
-    """What is left over of the greeting would be taken for the answer to our first command."""
+def test_an_extra_reply_in_the_handshake_is_an_error(run: Run, key: str) -> None:
+    """It would otherwise be mistaken for the reply to the first lock command."""
 
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb], more=b"+OK\r\n") as server:

@@ -224,7 +224,7 @@ def test_streamed_credentials_add_one_hook(run: Run, at: Endpoints, kind: Kind, 
             known = {each["id"] for each in admin.client_list()}
             await kind.lock_once(client, key)
             assert not changed(hooked, snapshot(client))
-            if provider._told is not None:  # Sentinel clients do not subscribe to the provider
+            if provider._listener is not None:  # Sentinel clients do not subscribe to the provider
                 await resolved(provider.renew())
                 await aeventually(
                     lambda: (

@@ -1,4 +1,4 @@
-"""TLS: our connection is the client's, with certificate and host name checked, through a relay."""
+"""TLS: the lock connection verifies the certificate and the host name, with the client's settings."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.portable, pytest.mark.exact]
 
 @dataclass(frozen=True)
 class Secure:
-    """The relay and the file of the authority that its certificate is from."""
+    """A TLS proxy, and the file of the authority that has issued its certificate."""
 
     proxy: Proxy
     authority: Path
@@ -95,9 +95,9 @@ def test_a_wrong_host_name_is_refused_at_once(
         begin = time.monotonic()
         with pytest.raises(errors_of(library).ConnectionError, match=key) as caught:
             await Redisson(client, key=key).acquire()
-        assert time.monotonic() - begin < SLACK  # no retry would mend it
-        told = str(caught.value)  # aioredis and the oldest redis-py tell no more than the error's number
-        assert "certificate verify failed" in told or told.endswith(" 1.")
+        assert time.monotonic() - begin < SLACK  # a retry would not help
+        message = str(caught.value)  # aioredis and the oldest redis-py report only the error number
+        assert "certificate verify failed" in message or message.endswith(" 1.")
         assert not secure.proxy.requests
         await close_client(client)
 
@@ -137,9 +137,9 @@ def test_other_clients_still_verify_their_own_host_name(
     run(main)
 
 
-def test_no_tls_where_the_client_wants_it(run: Run, any_server: Server, secure: Secure, key: str) -> None:
-    """A plain server is never spoken to in the clear."""
-
+def test_a_server_without_tls_receives_no_plain_text(
+    run: Run, any_server: Server, secure: Secure, key: str
+) -> None:
     async def main() -> None:
         with Proxy(any_server.host, any_server.port) as plain:
             client = Secure(plain, secure.authority).by_arguments(
@@ -170,7 +170,9 @@ def test_many_locks_in_one_write(run: Run, any_server: Server, secure: Secure, k
 @pytest.mark.parametrize("fin", [False, True], ids=["rst", "fin"])
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_cut_and_dialled_again(run: Run, any_server: Server, secure: Secure, key: str, fin: bool) -> None:
+def test_a_lease_survives_disconnects(
+    run: Run, any_server: Server, secure: Secure, key: str, fin: bool
+) -> None:
     async def main() -> None:
         client = secure.by_arguments("redis")
         lock = Redisson(client, key=key, ex=1)
@@ -188,7 +190,7 @@ def test_cut_and_dialled_again(run: Run, any_server: Server, secure: Secure, key
 
 @pytest.mark.wall_clock
 @pytest.mark.slow
-def test_a_silent_peer_ends_with_an_error(run: Run, secure: Secure, key: str) -> None:
+def test_an_unresponsive_server_raises(run: Run, secure: Secure, key: str) -> None:
     async def main() -> None:
         errors = errors_of("redis")
         client = secure.by_arguments("redis", socket_timeout=0.3, socket_connect_timeout=0.3, retry=ONCE)
@@ -197,7 +199,7 @@ def test_a_silent_peer_ends_with_an_error(run: Run, secure: Secure, key: str) ->
         begin = time.monotonic()
         with pytest.raises((errors.ConnectionError, errors.TimeoutError), match=key):
             await Redisson(client, key=key).acquire()
-        assert time.monotonic() - begin < 1.4 + SLACK  # the reply, and two dials, have their deadlines
+        assert time.monotonic() - begin < 1.4 + SLACK  # one reply and two connection attempts time out
         await close_client(client)
 
     run(main)
@@ -254,7 +256,7 @@ def test_a_blocked_loop_keeps_its_lock(run: Run, any_server: Server, secure: Sec
         client = secure.by_arguments("redis")
         async with Redisson(client, key=key, ex=1) as lock:
             time.sleep(4)
-            assert lock.is_locked()  # at the first look
+            assert lock.is_locked()  # before the loop has run again
             assert value_of(any_server, key) == lock.uuid()
         await close_client(client)
 
