@@ -11,7 +11,7 @@ import signal
 import sys
 from contextlib import suppress
 
-from .processes import ProcessGroups
+from .processes import kill
 
 if sys.platform == "win32":
     raise ImportError("Windows has no foreground process groups")
@@ -35,5 +35,5 @@ def lend(group: int) -> bool:
 def take_back() -> None:
     """Put this process in the foreground, unless a running group such as the user's shell is there."""
     with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
-        if not ProcessGroups([os.tcgetpgrp(terminal.fileno())]).is_running():
+        if not kill(-os.tcgetpgrp(terminal.fileno()), 0):
             os.tcsetpgrp(terminal.fileno(), os.getpgrp())

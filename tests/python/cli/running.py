@@ -22,6 +22,7 @@ RUN = [sys.executable, "-W", "error", "-m", "aioredlock_c", "run"]
 # Shell scripts that print "ready" once their traps are set. The first ends when the test writes a line.
 WAITS = "echo ready; read line"
 IGNORES_TERM = "trap 'echo TERM' TERM; echo ready; while :; do sleep 600 & wait; done"
+linux_only = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 
 
 def is_running(pid: int) -> bool:
@@ -101,6 +102,13 @@ class Runs:
     def script(self, script: str, *options: object) -> Session:
         """Run a shell script under the lock."""
         return self.command(["sh", "-c", script], *options)
+
+    def patched(self, patch: str, script: str, *options: object) -> Session:
+        """Like `script`, but the wrapper executes some Python source first."""
+        source = f"{patch}\nfrom aioredlock_c.__main__ import main\nraise SystemExit(main())"
+        return self.spawn(
+            [sys.executable, "-c", source, "run", self.key, *map(str, options), "--", "sh", "-c", script]
+        )
 
     def shell(self, line: str) -> Session:
         """Run a line in bash, with `run NAME` in place of RUN."""

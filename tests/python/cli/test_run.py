@@ -7,7 +7,7 @@ import sys
 import psutil
 import pytest
 import running
-from running import WAITS, is_running, wait_until
+from running import WAITS, is_running, linux_only, wait_until
 from support.clusters import call
 from support.servers import HOST, running_server
 
@@ -172,6 +172,43 @@ def test_a_background_child_keeps_the_lock(runs):
 def test_a_chain_of_short_lived_children_keeps_the_lock(runs):
     source = "import os\nfor _ in range(200):\n    if os.fork(): os._exit(0)\nprint('done')"
     assert runs.command([sys.executable, "-S", "-c", source]).result() == (0, "done\n", "")
+
+
+@linux_only
+def test_a_background_child_in_another_group_keeps_the_lock(runs):
+    run = runs.script("timeout 600 sh -c 'sleep 0.5; echo done' & exit 4")
+    assert run.wait(running.TIMEOUT) == 4 and not run.members()
+    assert run.result() == (4, "done\n", "")
+
+
+@slow
+@linux_only
+def test_a_killed_script_does_not_leave_its_other_groups_running(runs):
+    run = runs.script("timeout 600 sh -c 'echo ready; exec sleep 600'; echo not reached").ready()
+    os.kill(run.children()[1], signal.SIGKILL)
+    assert run.wait(running.TIMEOUT) == 137 and not run.members()
+
+
+@slow
+@linux_only
+def test_a_child_that_the_wrapper_has_inherited_is_left_alone(runs):
+    run = runs.shell("set -m; sleep 600 >&- 2>&- & echo $!; exec RUN -- true")
+    status, out, _ = run.result()
+    assert status == 0 and is_running(int(out))
+    os.kill(int(out), signal.SIGKILL)
+
+
+@slow
+@linux_only
+def test_a_forwarded_signal_does_not_make_a_daemon_keep_the_lock(runs):
+    daemon = "setsid sh -c 'echo $$; exec sleep 60 >&- 2>&-'"
+    run = runs.script(f"trap 'exit 3' USR1; {daemon} & wait")
+    pid = int(run.line())
+    try:
+        run.send_signal(signal.SIGUSR1)
+        assert run.result() == (3, "", "") and is_running(pid)
+    finally:
+        os.kill(pid, signal.SIGKILL)
 
 
 def test_a_daemon_does_not_keep_the_lock(runs):
