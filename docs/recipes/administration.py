@@ -18,7 +18,7 @@ async def permits_in_use(redis: Redis, name: str, limit: int) -> int:
 
 
 async def seconds_left(redis: Redis, name: str) -> float | None:
-    """Return the TTL of a lock: None if it is free, and infinity if it never expires."""
+    """Return the TTL of a `Lock`: None if it is free, and infinity if it never expires."""
     milliseconds = await redis.pttl(name)
     if milliseconds == -2:
         return None

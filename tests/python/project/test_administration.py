@@ -132,6 +132,16 @@ def test_seconds_left(run, any_server, key):
     run(main, any_server)
 
 
+def test_seconds_left_does_not_see_readers_and_permits(run, any_server, key):
+    async def main(client):
+        for lock in ReadWriteLock(client, key, lease=LEASE).read, Semaphore(client, key, 2, lease=LEASE):
+            async with lock:
+                assert await recipe.seconds_left(client, key) is None
+                assert [held.left > 1000 async for held in Holders(client).of(key)] == [True]
+
+    run(main, any_server)
+
+
 @pytest.mark.slow
 def test_the_recipes_on_a_cluster(cluster):
     port = cluster.primaries[0].port
@@ -165,6 +175,21 @@ def test_clients_that_cannot_work_are_refused(any_server, library):
         Holders(getattr(aio, f"{library.title()}Cluster")(host=HOST, port=any_server.port))
     with pytest.raises(TypeError, match="^client must .* not a URL"):
         Holders(any_server.url)
+
+
+def test_bad_arguments_are_named(run, any_server, key):
+    async def main(client):
+        for bad, fix in (b"k", "decode"), (5, "as text"), (None, "as text"):
+            with pytest.raises(TypeError, match=f"^key must be a str, not {type(bad).__name__}: .*{fix}"):
+                await names(client, bad)
+        with pytest.raises(TypeError, match=r"^held must be a Held, not str: .*of\(name\)"):
+            await Holders(client).release(key)
+        async with Lock(client, key, lease=LEASE):  # an object with the same attributes has always worked
+            assert not await Holders(client).release(types.SimpleNamespace(name=key, value=b"another"))
+
+    with pytest.raises(TypeError, match="^client must .* not None"):
+        Holders(None)
+    run(main, any_server)
 
 
 def test_a_valkey_client_is_refused_outside_a_cluster(any_server):
