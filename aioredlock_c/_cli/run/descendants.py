@@ -22,7 +22,7 @@ _INVISIBLE = FileNotFoundError, ProcessLookupError, PermissionError  # the proce
 
 
 class Process(NamedTuple):
-    """One line of /proc/PID/stat. `stopped_by` is None unless the process is suspended, and 0 if the signal is unknown."""
+    """A process. `stopped_by` is None unless it is suspended, and 0 if the signal is unknown."""
 
     pid: int
     group: int
@@ -35,7 +35,7 @@ class Root(NamedTuple):
     """The wrapper, as the process that adopts the command's orphans.
 
     Attributes:
-        pid: The wrapper's process ID, or None if the system gives the orphans to another process.
+        pid: The wrapper's process ID, or None if the wrapper cannot adopt orphans or list its children.
         foreign: The groups that are not part of the command, although the wrapper may have children in them.
     """
 
@@ -69,7 +69,7 @@ class Findings:
 def adopt_orphans() -> Root:
     """Make this process the parent of its descendants' orphans, so that a walk finds them. Call this before forking."""
     pid = None
-    if sys.platform == "linux":
+    if os.path.exists(f"/proc/self/task/{os.getpid()}/children"):
         with suppress(ImportError, OSError, AttributeError):  # Python can be built without ctypes
             import ctypes
 

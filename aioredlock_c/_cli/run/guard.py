@@ -64,11 +64,14 @@ class Guard:
 def _watch(pipe: int, root: Root, kill_delay: float) -> int:
     # A service manager signals all three processes, and the guard must outlast the command.
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-    groups, stop_at = ProcessGroups(root.without(os.getpid())), math.inf
+    root = root.without(os.getpid())
+    groups, stop_at = ProcessGroups(root), math.inf
     is_triggered = is_abandoned = False
     while not is_triggered and not is_abandoned:
         if (left := stop_at - clock.monotonic()) < 2 * MAX_SLEEP:
             groups.update(0)  # the wrapper may be suspended, and then reports no new groups
+        else:
+            groups = ProcessGroups(root, groups.ids)  # the IDs that an old walk has found can be reused
         if select.select([pipe], [], [], min(max(left, 0), MAX_SLEEP))[0]:
             is_abandoned = not (data := os.read(pipe, _MAX_READ))
             for until, group in _MESSAGE.iter_unpack(data):
