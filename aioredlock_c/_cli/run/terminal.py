@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from collections.abc import Set
 from contextlib import suppress
 
 from .processes import kill
@@ -16,24 +17,60 @@ from .processes import kill
 if sys.platform == "win32":
     raise ImportError("Windows has no foreground process groups")
 
-
-def ignore_job_control() -> None:
-    """Keep the terminal from suspending this process, whose renewals would stop. `take_back` needs this too."""
-    for number in signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU:
-        signal.signal(number, signal.SIG_IGN)
+# A process that uses the terminal from the background causes one of these for its whole group.
+REQUESTS = {signal.SIGTTIN, signal.SIGTTOU}
 
 
-def lend(group: int) -> bool:
-    """Put a group in the foreground if this process is there. Return whether that has happened."""
+class Terminal:
+    """The wrapper's terminal, if it has one. Create it after the forks and before the first thread.
+
+    Attributes:
+        was_lent: Whether the command has had the terminal at any time.
+    """
+
+    def __init__(self) -> None:
+        # These signals must not suspend the wrapper, whose renewals would stop. Unlike ignored signals, blocked ones
+        # stay pending, and so reveal that another process of the wrapper's group needs the terminal.
+        signal.pthread_sigmask(signal.SIG_BLOCK, REQUESTS)
+        self._borrower: int | None = None
+        self.was_lent = False
+
+    def lend(self, group: int, holders: Set[int]) -> bool:
+        """Put a group in the foreground and resume it, if the wrapper or one of `holders` is there.
+
+        Returns:
+            Whether that has happened. If the wrapper is a background job, it can happen only after `fg`.
+        """
+        if _foreground() not in {os.getpgrp(), *holders} or not _resume_in_foreground(group):
+            return False
+        self._borrower, self.was_lent = group, True
+        return True
+
+    def reclaim(self, groups: Set[int]) -> None:
+        """Take the terminal from the command's groups if a pager is waiting for it, or if its borrower has ended."""
+        if self._borrower is None:
+            return
+        if (foreground := _foreground()) in groups:
+            is_due = bool(signal.sigpending() & REQUESTS)
+        else:
+            is_due = foreground == self._borrower
+        if is_due and _resume_in_foreground(os.getpgrp()):  # SIGCONT also discards the pending signals
+            self._borrower = None
+
+    def take_back(self) -> None:
+        """Put the wrapper in the foreground at the end, unless a running group such as the user's shell is there."""
+        if self.was_lent and (foreground := _foreground()) and not kill(-foreground, 0):
+            _resume_in_foreground(os.getpgrp())
+
+
+def _foreground() -> int | None:
     with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
-        if os.tcgetpgrp(terminal.fileno()) == os.getpgrp():
-            os.tcsetpgrp(terminal.fileno(), group)
-            return True
+        return os.tcgetpgrp(terminal.fileno())
+    return None
+
+
+def _resume_in_foreground(group: int) -> bool:
+    with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
+        os.tcsetpgrp(terminal.fileno(), group)
+        return kill(-group, signal.SIGCONT)
     return False
-
-
-def take_back() -> None:
-    """Put this process in the foreground, unless a running group such as the user's shell is there."""
-    with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
-        if not kill(-os.tcgetpgrp(terminal.fileno()), 0):
-            os.tcsetpgrp(terminal.fileno(), os.getpgrp())

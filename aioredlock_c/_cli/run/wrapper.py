@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import os
 import signal
 import sys
 
@@ -55,6 +56,8 @@ def run(client: Redis, options: RunOptions) -> int:
     # other signals would dump core.
     if -status in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGPIPE):
         signal.signal(-status, signal.SIG_DFL)
+        if job.has_missed_ctrl_c():  # a calling script stops only if it gets the signal too
+            os.killpg(os.getpgrp(), signal.SIGINT)
         signal.raise_signal(-status)
     return 128 - status if status < 0 else status
 

@@ -10,7 +10,7 @@ import sys
 import psutil
 import pytest
 import running
-from running import RUN, TIMEOUT, WAITS, suspend, wait_until
+from running import RUN, TIMEOUT, WAITS, linux_only, suspend, wait_until
 
 from aioredlock_c import sync
 
@@ -70,7 +70,7 @@ def test_after_a_request_to_stop_the_remaining_processes_get_sigterm(runs):
 
 
 @slow
-@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@linux_only
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_also_ends_the_groups_that_a_script_has_started(runs, number):
     run = runs.script("timeout 600 sh -c 'echo ready; exec sleep 600'; echo not reached").ready()
@@ -193,7 +193,7 @@ def test_ctrl_c_arrives_once(runs, terminal):
 @slow
 def test_the_terminal_is_lent_to_a_command_that_reads_and_ctrl_z_is_ignored(terminal):
     reads = "read a; echo got $a; read a; echo got $a; read a"
-    tty = terminal(f"RUN -- sh -c '{reads}'; echo status $?; read b; echo back $b")
+    tty = terminal(f"trap : INT; RUN -- sh -c '{reads}'; echo status $?; read b; echo back $b")
     tty.type("one\n")
     tty.expect("got one")
     assert not tty.is_with_the_shell()
@@ -205,6 +205,64 @@ def test_the_terminal_is_lent_to_a_command_that_reads_and_ctrl_z_is_ignored(term
     tty.expect("status 130")
     tty.type("three\n")
     tty.expect("back three")
+    assert tty.shell.wait(TIMEOUT) == 0
+
+
+@slow
+def test_ctrl_c_ends_the_calling_script_after_a_prompt(terminal):
+    source = "import signal; signal.signal(2, signal.SIG_DFL); print('got', input()); signal.pause()"
+    tty = terminal(f'RUN -- {sys.executable} -S -c "{source}"; echo not reached')
+    tty.type("one\n")
+    tty.expect("got one")
+    tty.type("\x03")
+    assert tty.shell.wait(TIMEOUT) == -signal.SIGINT
+
+
+@slow
+@linux_only
+@pytest.mark.parametrize(
+    "command",
+    [
+        "timeout 600 sh -c 'ASK; ASK'",
+        "sh -c 'timeout 600 sh -c \"$0\"; eval \"$0\"' 'ASK'",
+        "RUN --limit 1 -- sh -c 'ASK; ASK'",
+    ],
+    ids=["timeout", "two groups", "nested"],
+)
+def test_a_prompt_of_another_process_than_the_first(terminal, command):
+    tty = terminal(f"RUN -- {command.replace('ASK', 'read a; echo got $a')}; read b; echo back $b")
+    for line, reply in ("one", "got"), ("two", "got"), ("three", "back"):
+        tty.type(f"{line}\n")
+        tty.expect(f"{reply} {line}")
+    assert tty.shell.wait(TIMEOUT) == 0
+
+
+@slow
+@linux_only
+def test_a_child_that_suspends_itself_is_resumed(terminal):
+    """An editor does that after Ctrl-Z, once it has restored the screen."""
+    tty = terminal("RUN -- sh -c 'read a; sh -c \"kill -TSTP \\$\\$\"; echo got $a'")
+    tty.type("one\n")
+    tty.expect("got one")
+
+
+@slow
+def test_a_pager_gets_the_terminal_back(terminal):
+    pager = "read first; read a </dev/tty; echo pager $a"
+    tty = terminal(f"set -m; RUN -- sh -c 'read a; exec yes' | ({pager})")
+    tty.type("one\ntwo\n")
+    tty.expect("pager two")
+    assert tty.shell.wait(TIMEOUT) == 0
+
+
+@slow
+def test_an_interactive_shell_keeps_its_job_control(runs, terminal):
+    tty = terminal("HISTFILE= RUN -- bash --norc -i")
+    tty.type("sh -c 'kill -TSTP $$; echo resumed $?'\n")
+    tty.expect("Stopped")
+    runs.wait_for_renewal()
+    tty.type("echo still $((1 + 1)); fg; exit\n")
+    assert "resumed 0" not in tty.expect("still 2")
     assert tty.shell.wait(TIMEOUT) == 0
 
 
