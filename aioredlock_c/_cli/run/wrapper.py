@@ -12,6 +12,7 @@ import sys
 from redis.asyncio import Redis
 
 from ..._compat import clock
+from ..._keys import AT_LEAST_SUFFIX
 from ...exceptions import LockLostError, LockNotAcquiredError
 from ...lock import Lock
 from ..urls import describe_error, shown
@@ -97,7 +98,7 @@ class _Wrapper:
                 cause = (
                     "is in use"
                     if isinstance(error, LockNotAcquiredError)
-                    else "was used too recently for --at-least"
+                    else f"was used too recently for --at-least; {options.name + AT_LEAST_SUFFIX!r} is still held"
                 )
                 report(f"the command was not run: {options.name!r} {cause}")
             return options.busy_status

@@ -66,6 +66,19 @@ def test_a_command_that_cannot_run(runs, tmp_path, mode, status, advice):
     assert not runs.is_held()
 
 
+@pytest.mark.parametrize(
+    ("word", "shown"),
+    [
+        ("nosuch", "'nosuch'"),
+        pytest.param("redis://:Zq1@host", "COMMAND", marks=slow),
+        pytest.param("mysql -pZq1", "COMMAND", marks=slow),
+    ],
+)
+def test_a_missing_program_is_named_unless_it_may_contain_a_password(runs, word, shown):
+    status, _, err = runs.command([word]).result()
+    assert status == 127 and f"cannot run {shown}: " in err and "Zq1" not in err
+
+
 # ---- waiting ----
 
 
@@ -142,7 +155,7 @@ def test_at_least_is_shared_with_the_decorator(runs):
     runs.admin.delete(f"{runs.key}:arl-at-least")
     assert job() == "ran"
     status, out, err = runs.script("echo ran", "--at-least", 600, "--wait", 600).result()
-    assert (status, out) == (75, "") and "--at-least" in err
+    assert (status, out) == (75, "") and "--at-least" in err and f"'{runs.key}:arl-at-least'" in err
     runs.admin.delete(f"{runs.key}:arl-at-least")
 
 

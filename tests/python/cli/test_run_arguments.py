@@ -33,7 +33,8 @@ def refusal(capsys):
     [
         ("job", "COMMAND is missing"),
         ("job --", "COMMAND is missing"),
-        ("job mysql -pZq1", "put it after --"),
+        ("job mysql -pZq1", "-- is missing"),
+        ("job --at_most 5 -- true", "unrecognized arguments: --at_most ***"),
         ("-- true", "required: NAME"),
         ("job Zq1 -- true", "unrecognized arguments: ***"),
         ("job --password=Zq1 -- true", "unrecognized arguments: --password"),
