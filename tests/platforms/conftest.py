@@ -8,7 +8,7 @@ import uuid
 
 import pytest
 import wine
-from forms import LOOPS, Form
+from forms import LOOPS, PlatformForm
 
 import aioredlock_c
 
@@ -36,7 +36,7 @@ def pytest_pyfunc_call(pyfuncitem):
 
 @pytest.fixture(params=[*LOOPS, "sync"])
 def form(request):
-    return Form(request.param)
+    return PlatformForm(request.param)
 
 
 @pytest.fixture

@@ -17,8 +17,11 @@ from aioredlock_c import sync
 LOOPS = [name for name in ("Proactor", "Selector") if hasattr(asyncio, f"{name}EventLoop")]
 
 
-class Form:
-    """The API under test. `name` is "sync" or one of LOOPS."""
+class PlatformForm:
+    """The API under test. `name` is "sync" or one of LOOPS.
+
+    These tests run on other systems without the main suite's `support` package, so they cannot use its `Form`.
+    """
 
     def __init__(self, name):
         self.is_sync = name == "sync"

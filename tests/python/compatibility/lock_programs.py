@@ -3,8 +3,8 @@
 from contextlib import suppress
 
 import redis
-from lock_forms import done
 from redis.exceptions import LockError
+from support.forms import done
 
 # TTLs are so long that nothing expires on a slow machine; PEXPIRE 0 simulates an expiry.
 SECONDS = [1000, 3000.5, 7000]

@@ -6,9 +6,9 @@ import math
 import os
 
 import pytest
-from lock_forms import AsyncForm, done, form_fixture, in_form  # noqa: F401
 from redis.exceptions import LockError
 from support.exclusion import assert_exclusive
+from support.forms import done, in_form
 from support.proxy import Proxy
 
 LONG = 1000
@@ -54,25 +54,27 @@ async def acquire(form, lock, arguments):
 async def polls_again(form, lock, arguments):
     """Return whether a polling lock makes a second attempt after a refusal."""
     replies = [True, False]
-    is_async = isinstance(form, AsyncForm)
-    lock.do_acquire = lambda token: asyncio.sleep(0, replies.pop()) if is_async else replies.pop()
+    lock.do_acquire = lambda token: replies.pop() if form.threaded else asyncio.sleep(0, replies.pop())
     return await acquire(form, lock, arguments)
 
 
-@pytest.mark.slow
-@in_form
-async def test_waits_exactly_when_redis_py_does(form, key):
-    client, admin = form.client(), form.server.admin()
+async def compare_all_cases(form, client, key):
+    admin = form.server.admin()
     for number, case in enumerate(CASES):
-        waits = await polls_again(form, create(form.theirs, client, key, case), case[2])
-        assert await polls_again(form, create(form.ours, client, key, case), case[2]) is waits, case
+        waits = await polls_again(form, create(form.RedisPyLock, client, key, case), case[2])
+        assert await polls_again(form, create(form.Lock, client, key, case), case[2]) is waits, case
         if FULL_RUN or number % (43 if waits else 3) == 0:
-            lock = create(form.ours, client, key, case)
+            lock = create(form.Lock, client, key, case)
             admin.set(key, "foreign", px=2 if waits else 30_000)  # a wait outlasts either
             assert await acquire(form, lock, case[2]) is waits, case
             if waits:
                 await done(lock.release())
     admin.delete(key)
+
+
+@pytest.mark.slow
+def test_waits_exactly_when_redis_py_does(form, key):
+    form.run(lambda client: compare_all_cases(form, client, key), timeout=None)
 
 
 @pytest.mark.exact
@@ -85,7 +87,7 @@ async def test_tiny_timeout_with_a_cold_connection(form, key, timeout, blocking_
     with Proxy(form.server.host, form.server.port) as proxy:
         proxy.delay = 0.002
         for case in (base | given, {}, None), (base, given, {}), (base, {}, given):
-            for first, second in (form.ours, form.theirs), (form.theirs, form.ours):
+            for first, second in (form.Lock, form.RedisPyLock), (form.RedisPyLock, form.Lock):
                 holder = create(first, form.client(port=proxy.port), key, case)
                 assert await acquire(form, holder, case[2])
                 assert_exclusive(

@@ -4,6 +4,7 @@ For a long run, set AIOREDLOCK_TEST_PROGRAMS to the number of programs per form,
 Pass `-o faulthandler_timeout=0` if it takes more than four minutes.
 """
 
+import asyncio
 import gc
 import os
 import time
@@ -12,11 +13,11 @@ from dataclasses import dataclass
 
 import pytest
 import redis
+from contract.actors import Actor
 from hypothesis import seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 from lock_differences import Difference
-from lock_forms import AsyncForm, form_fixture  # noqa: F401
 from lock_programs import ATTRIBUTES, SHORT_WAIT, STEPS, Side
 from redis.exceptions import LockError, LockNotOwnedError
 from support.exclusion import assert_exclusive
@@ -53,8 +54,8 @@ class Comparison:
     async def start(self):
         """Create the locks, on the thread that will use them."""
         prefix = f"compare-{uuid.uuid4().hex}-"
-        self.ours = Side(self.form, self.form.ours, *self.connections[0], prefix, self.arguments)
-        self.theirs = Side(self.form, self.form.theirs, *self.connections[1], prefix, self.arguments)
+        self.ours = Side(self.form, self.form.Lock, *self.connections[0], prefix, self.arguments)
+        self.theirs = Side(self.form, self.form.RedisPyLock, *self.connections[1], prefix, self.arguments)
         self.holds, self.started_at = [], time.monotonic()
         self.before = {}
 
@@ -128,7 +129,7 @@ class Comparison:
             ours["result"] = BASES[ours["result"]]
             self.seen.add(Difference.SUBCLASSES)
         for field in ("name", 0), ("name", 1):
-            if isinstance(self.form, AsyncForm) and isinstance(theirs[field], bytes):
+            if not self.form.threaded and isinstance(theirs[field], bytes):
                 theirs[field] = theirs[field].decode()
                 self.seen.add(Difference.TEXT_NAME)
         for key in "main", "spare":
@@ -202,24 +203,26 @@ ACTIONS = [st.tuples(st.just(action), choices(table)) for action, table in STEPS
 
 
 class Machine(RuleBasedStateMachine):
-    def __init__(self, form, connections):
+    """Generates a program. `call(function, *arguments)` runs a coroutine function in the task that owns the locks."""
+
+    def __init__(self, form, connections, call):
         super().__init__()
-        self.form, self.connections, self.comparison = form, connections, None
+        self.form, self.connections, self.call, self.comparison = form, connections, call, None
 
     @initialize(first=choices(ATTRIBUTES), second=choices(ATTRIBUTES))
     def create(self, first, second):
         comparison = Comparison(self.form, self.connections, [first, second])
-        self.form.run(comparison.start())
+        self.call(comparison.start)
         self.comparison = comparison
 
     # One rule, because Hypothesis disables rules at random, and a program without acquire tests little.
     @rule(index=st.sampled_from([0, 0, 1]), action=st.one_of(ACTIONS))
     def step(self, index, action):
-        self.form.run(self.comparison.step(index, *action))
+        self.call(self.comparison.step, index, *action)
 
     def teardown(self):
         if self.comparison is not None:
-            self.form.run(self.comparison.close())
+            self.call(self.comparison.close)
 
 
 @pytest.mark.slow
@@ -227,9 +230,21 @@ class Machine(RuleBasedStateMachine):
 @pytest.mark.filterwarnings("ignore:lock .* was garbage collected while it was held:ResourceWarning")
 def test_random_programs(form):
     connections = [connect(form, 0), connect(form, 1)]
-    with connections[0][1], connections[1][1]:
-        run_state_machine_as_test(
-            seed(SEED)(lambda: Machine(form, connections)),
+
+    async def main(_):
+        loop, owner = asyncio.get_running_loop(), Actor(threaded=False)
+
+        def call(function, *arguments):
+            return asyncio.run_coroutine_threadsafe(owner.run(function, *arguments), loop).result()
+
+        # Hypothesis is synchronous. It gets its own thread, so that the loop renews locks between two steps.
+        await asyncio.to_thread(
+            run_state_machine_as_test,
+            seed(SEED)(lambda: Machine(form, connections, call)),
             settings=settings(max_examples=PROGRAMS, stateful_step_count=25, report_multiple_bugs=False),
         )
+        await owner.end()
+
+    with connections[0][1], connections[1][1]:
+        form.run(main, timeout=None)
     gc.collect()
