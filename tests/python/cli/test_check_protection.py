@@ -1,6 +1,5 @@
 """What `check` says about `protect_locks`: its term keys, and the replicas."""
 
-import asyncio
 import contextlib
 import re
 
@@ -8,8 +7,7 @@ import pytest
 import redis
 from checking import ALL, check, user_url
 from support.clusters import call
-from support.looped import Looped
-from support.protected import await_replicas, end_grace_period, suspended
+from support.protected import SlowLink, await_replicas, end_grace_period, suspended
 from support.servers import HOST, running_server
 from support.waiting import eventually
 
@@ -18,30 +16,6 @@ from aioredlock_c._session.term_key import term_command
 from aioredlock_c.sync import Lock, protect_locks
 
 WARNS = {"protection": "warning"}
-
-
-class SlowLine(Looped):
-    """Forwards bytes to a server, each `delay` seconds late. Unlike `Proxy`, it can carry replication."""
-
-    def __init__(self, server):
-        self._server, self.delay = server, 0
-
-    async def begin(self):
-        self._listener = await asyncio.start_server(self._serve, HOST, 0)
-        self.port = self._listener.sockets[0].getsockname()[1]
-
-    async def finish(self):
-        self._listener.close()
-
-    async def _serve(self, reader, writer):
-        async def forward(source, target, is_slow):
-            with contextlib.closing(target), contextlib.suppress(OSError):
-                while data := await source.read(65536):
-                    self._loop.call_later(self.delay * is_slow, target.write, data)
-
-        from_server, to_server = await asyncio.open_connection(HOST, self._server.port)
-        with contextlib.suppress(asyncio.CancelledError):
-            await asyncio.gather(forward(reader, to_server, True), forward(from_server, writer, False))
 
 
 @pytest.fixture(scope="module")
@@ -160,7 +134,7 @@ def test_replicas(start):
 @pytest.mark.slow
 def test_a_replica_that_is_slower_than_the_first_wait(start, monkeypatch):
     primary = start()
-    with SlowLine(primary) as line:
+    with SlowLink(primary) as line:
         start("--replicaof", HOST, str(line.port))
         await_replicas(primary, 1)
         line.delay = 0.52  # WAIT usually succeeds, because the server notices its timeout late

@@ -1,10 +1,10 @@
 """The Django application docs/recipes/shop."""
 
-from contextlib import closing
-
 import pytest
-from support.recipes import RECIPES, Programs
-from support.servers import found_binaries, running_server
+from support import fixtures
+from support.recipes import RECIPES
+
+own_server, programs = fixtures.own_server, fixtures.programs
 
 pytest.importorskip("django")
 
@@ -53,19 +53,6 @@ def in_new_thread(function):
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(run).result()
 """
-
-
-@pytest.fixture
-def server():
-    """A private server, because the recipes use fixed key names."""
-    with running_server(next(iter(found_binaries()))) as server:
-        yield server
-
-
-@pytest.fixture
-def programs(server, tmp_path):
-    with closing(Programs(tmp_path, server.url)) as programs:
-        yield programs
 
 
 @pytest.fixture(autouse=True)

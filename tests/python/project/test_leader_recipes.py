@@ -2,14 +2,14 @@
 
 import signal
 import sys
-from contextlib import closing
 
 import pytest
+from support import fixtures
 from support.exclusion import assert_exclusive
 from support.proxied import proxy_before
-from support.recipes import Programs
-from support.servers import found_binaries, running_server
 from support.waiting import eventually
+
+own_server, programs = fixtures.own_server, fixtures.programs
 
 NEEDS_CANCEL = pytest.mark.skipif(sys.version_info < (3, 11), reason='on_lost="cancel" needs Python 3.11')
 pytestmark = pytest.mark.parametrize("recipe", [pytest.param("leader", marks=NEEDS_CANCEL), "leader_sync"])
@@ -21,19 +21,6 @@ recipe.LEASE, recipe.STEP = float(sys.argv[2]), 0.05
 if coroutine := recipe.main():
     asyncio.run(coroutine)
 """
-
-
-@pytest.fixture
-def server():
-    """A private server, because the recipes use fixed key names."""
-    with running_server(next(iter(found_binaries()))) as server:
-        yield server
-
-
-@pytest.fixture
-def programs(server, tmp_path):
-    with closing(Programs(tmp_path, server.url)) as programs:
-        yield programs
 
 
 def has_waiters(server):
@@ -50,38 +37,38 @@ def state(replica):
 
 @pytest.mark.slow
 @pytest.mark.mutual_exclusion
-def test_sigterm_ends_a_wait_and_hands_over_a_term(recipe, server, programs):
+def test_sigterm_ends_a_wait_and_hands_over_a_term(recipe, own_server, programs):
     """The lease outlasts the test, so only a release can make the successor the leader."""
     leader = programs.script(REPLICA, recipe, "600")
     eventually(lambda: state(leader) == "leading", 30)
     waiter = programs.script(REPLICA, recipe, "600")
-    eventually(lambda: has_waiters(server), 30)
+    eventually(lambda: has_waiters(own_server), 30)
     waiter.process.send_signal(signal.SIGTERM)
     assert (waiter.wait(), waiter.lines) == (0, [])
-    assert not has_waiters(server)
+    assert not has_waiters(own_server)
 
     successor = programs.recipe(f"{recipe}.py")
-    eventually(lambda: has_waiters(server), 30)
+    eventually(lambda: has_waiters(own_server), 30)
     assert_exclusive(not successor.lines)
-    assert server.admin().ttl("lock:leader") > 300
+    assert own_server.admin().ttl("lock:leader") > 300
     leader.process.send_signal(signal.SIGTERM)
     eventually(lambda: state(successor) == "leading", 30)
     assert (leader.wait(), set(leader.lines)) == (0, {"leading"})
     successor.process.send_signal(signal.SIGTERM)
     assert (successor.wait(), set(successor.lines)) == (0, {"leading"})
-    assert not server.admin().exists("lock:leader")
+    assert not own_server.admin().exists("lock:leader")
 
 
 @pytest.mark.slow
-def test_a_leader_steps_down_and_campaigns_again(recipe, server, programs):
-    with proxy_before(server) as proxy:
+def test_a_leader_steps_down_and_campaigns_again(recipe, own_server, programs):
+    with proxy_before(own_server) as proxy:
         programs.url = proxy.url
         replica = programs.script(REPLICA, recipe, "0.6")
         eventually(lambda: state(replica) == "leading", 30)
 
-        server.admin().set("lock:leader", "another replica")
+        own_server.admin().set("lock:leader", "another replica")
         eventually(lambda: state(replica) == "stepped down", 30)
-        server.admin().delete("lock:leader")
+        own_server.admin().delete("lock:leader")
         eventually(lambda: state(replica) == "leading", 30)
 
         proxy.refuse()

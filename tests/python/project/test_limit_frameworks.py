@@ -2,24 +2,16 @@
 
 import signal
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 
 import httpx
 import pytest
 from support import fixtures
-from support.recipes import Programs
 from support.servers import HOST
 from support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.mutual_exclusion]
 
-own_server = fixtures.own_server
-
-
-@pytest.fixture
-def programs(own_server, tmp_path):
-    with closing(Programs(tmp_path, own_server.url)) as programs:
-        yield programs
+own_server, programs = fixtures.own_server, fixtures.programs
 
 
 # The work of a call. It records how many calls run with it, and lasts until the test opens its customer's gate.

@@ -10,31 +10,21 @@ import re
 import signal
 import sys
 from collections.abc import AsyncIterator, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support import fixtures
 from support.recipes import RECIPES, Programs
-from support.servers import Server, found_binaries, running_server
+from support.servers import Server
 from support.waiting import aeventually, eventually
 
 from aioredlock_c import Lock, LockNotAcquiredError
 
+own_server, programs = fixtures.own_server, fixtures.programs
+
 needs_cancel = pytest.mark.skipif(sys.version_info < (3, 11), reason='on_lost="cancel" needs Python 3.11')
-
-
-@pytest.fixture
-def server():
-    """A private server, because the recipes use fixed key names."""
-    with running_server(next(iter(found_binaries()))) as server:
-        yield server
-
-
-@pytest.fixture
-def programs(server, tmp_path):
-    with closing(Programs(tmp_path, server.url)) as programs:
-        yield programs
 
 
 @contextmanager
@@ -54,7 +44,7 @@ def imported(name: str, server: Server) -> Iterator[Any]:
 
 @pytest.mark.slow
 @needs_cancel
-def test_an_endpoint_answers_409_when_busy_and_503_when_the_lock_is_lost(server: Server) -> None:
+def test_an_endpoint_answers_409_when_busy_and_503_when_the_lock_is_lost(own_server: Server) -> None:
     httpx = pytest.importorskip("httpx")
     pytest.importorskip("fastapi")
 
@@ -62,28 +52,28 @@ def test_an_endpoint_answers_409_when_busy_and_503_when_the_lock_is_lost(server:
         transport = httpx.ASGITransport(module.app)
         async with httpx.AsyncClient(transport=transport, base_url="http://test") as http:
             first = asyncio.create_task(http.post("/users/1/report"))
-            await aeventually(lambda: server.admin().keys("lock:reports:permit-?"))
+            await aeventually(lambda: own_server.admin().keys("lock:reports:permit-?"))
             assert (await http.post("/users/1/report")).status_code == 409
             assert (await http.post("/users/2/report")).json() == {"report": "done"}
             assert (await first).json() == {"report": "done"}
-            assert not server.admin().keys("lock:*")
+            assert not own_server.admin().keys("lock:*")
 
             lost = asyncio.create_task(http.post("/users/1/report"))
-            await aeventually(lambda: server.admin().exists("lock:user:1"))
-            server.admin().set("lock:user:1", "somebody else")
+            await aeventually(lambda: own_server.admin().exists("lock:user:1"))
+            own_server.admin().set("lock:user:1", "somebody else")
             assert (await lost).status_code == 503
-            server.admin().delete("lock:user:1")
+            own_server.admin().delete("lock:user:1")
 
-            server.stop()
+            own_server.stop()
             assert (await http.post("/users/1/report")).status_code == 503
         await module.redis.aclose()
 
-    with imported("fastapi_lock", server) as module:
+    with imported("fastapi_lock", own_server) as module:
         asyncio.run(main(module))
 
 
 @needs_cancel
-def test_a_dependency_with_function_scope_turns_a_loss_into_503(server: Server) -> None:
+def test_a_dependency_with_function_scope_turns_a_loss_into_503(own_server: Server) -> None:
     """Whether the loss cancels the endpoint, or only the release finds it. Other errors propagate."""
     httpx = pytest.importorskip("httpx")
     fastapi = pytest.importorskip("fastapi")
@@ -96,12 +86,12 @@ def test_a_dependency_with_function_scope_turns_a_loss_into_503(server: Server) 
         held = fastapi.Depends(report_lock, scope="function")
 
         async def endless(lock: Lock = held) -> None:
-            server.admin().delete("lock:report")
+            own_server.admin().delete("lock:report")
             await lock.owned()  # finds the loss before the next renewal would
             await asyncio.Event().wait()
 
         async def unaware(lock: Lock = held) -> None:
-            server.admin().delete("lock:report")
+            own_server.admin().delete("lock:report")
 
         async def broken(lock: Lock = held) -> None:
             raise KeyError("of the endpoint")
@@ -114,10 +104,10 @@ def test_a_dependency_with_function_scope_turns_a_loss_into_503(server: Server) 
             assert (await http.post("/unaware")).status_code == 503
             with pytest.raises(KeyError, match="of the endpoint"):
                 await http.post("/broken")
-            assert not server.admin().exists("lock:report")
+            assert not own_server.admin().exists("lock:report")
         await module.redis.aclose()
 
-    with imported("fastapi_lock", server) as module:
+    with imported("fastapi_lock", own_server) as module:
         asyncio.run(main(module))
 
 
@@ -133,52 +123,52 @@ def test_a_missing_value_is_computed_once(programs: Programs) -> None:
     assert sorted(lines) == ["100 tasks read {b'1.99'}"] * 3 + ["computing"]
 
 
-def test_each_process_takes_the_lock_of_a_missing_value_once(server: Server) -> None:
+def test_each_process_takes_the_lock_of_a_missing_value_once(own_server: Server) -> None:
     import aioredlock_c
 
     async def main(module: Any) -> None:
         await module.main()
         assert aioredlock_c.stats(module.redis)["acquired"] == 1
 
-    with imported("cache", server) as module:
+    with imported("cache", own_server) as module:
         asyncio.run(main(module))
 
 
 @pytest.mark.slow
 @needs_cancel
-def test_a_long_job_stops_when_its_lock_is_lost(server: Server, programs: Programs) -> None:
+def test_a_long_job_stops_when_its_lock_is_lost(own_server: Server, programs: Programs) -> None:
     job = programs.recipe("long_job.py")
     eventually(lambda: job.lines, 20)
-    server.admin().set("lock:import-orders", "somebody else")
+    own_server.admin().set("lock:import-orders", "somebody else")
     assert job.wait() == 1
     assert re.match("stopped: .*'lock:import-orders'.*somebody else", job.lines[-1])
 
 
 @needs_cancel
-def test_a_long_job_ends_on_sigterm_and_frees_its_lock(server: Server, programs: Programs) -> None:
+def test_a_long_job_ends_on_sigterm_and_frees_its_lock(own_server: Server, programs: Programs) -> None:
     job = programs.recipe("long_job.py")
     eventually(lambda: job.lines, 20)
     job.process.send_signal(signal.SIGTERM)
     assert job.wait() == 1
     assert job.lines[-1] == "stopped by SIGTERM"
-    assert not server.admin().exists("lock:import-orders")
+    assert not own_server.admin().exists("lock:import-orders")
 
 
 @pytest.mark.wall_clock
 @needs_cancel
-def test_a_cron_job_that_hangs_ends_and_frees_its_lock(server: Server) -> None:
-    with imported("cron", server) as module:
+def test_a_cron_job_that_hangs_ends_and_frees_its_lock(own_server: Server) -> None:
+    with imported("cron", own_server) as module:
         module.JOB_TIMEOUT = 0.05
         with pytest.raises(TimeoutError):
             asyncio.run(module.main())
-    assert not server.admin().exists("lock:nightly", "nightly:done")
+    assert not own_server.admin().exists("lock:nightly", "nightly:done")
 
 
 @pytest.mark.wall_clock
 @needs_cancel
-def test_a_cron_job_does_not_wait_forever(server: Server) -> None:
-    server.admin().set("lock:nightly", "another machine")
-    with imported("cron", server) as module:
+def test_a_cron_job_does_not_wait_forever(own_server: Server) -> None:
+    own_server.admin().set("lock:nightly", "another machine")
+    with imported("cron", own_server) as module:
         module.WAIT_TIMEOUT = 0.05
         with pytest.raises(LockNotAcquiredError):
             asyncio.run(module.main())
@@ -196,12 +186,12 @@ def test_a_cron_job_is_done_on_one_machine(programs: Programs) -> None:
 @pytest.mark.slow
 @pytest.mark.wall_clock
 @needs_cancel
-def test_a_cron_job_that_crashed_is_done_by_the_next_machine(server: Server, programs: Programs) -> None:
+def test_a_cron_job_that_crashed_is_done_by_the_next_machine(own_server: Server, programs: Programs) -> None:
     first = programs.recipe("cron.py")
     eventually(lambda: first.lines, 20)
     second = programs.recipe("cron.py")
     first.process.kill()
-    server.admin().pexpire("lock:nightly", 1000)  # skip most of the lease
+    own_server.admin().pexpire("lock:nightly", 1000)  # skip most of the lease
     assert second.wait() == 0
     assert second.lines == ["working"]
 
@@ -218,7 +208,7 @@ def test_every_recipe_is_on_a_page_and_tested() -> None:
 # ---- monitoring ----
 
 
-def test_prometheus_gets_histograms_and_counters(server: Server) -> None:
+def test_prometheus_gets_histograms_and_counters(own_server: Server) -> None:
     httpx = pytest.importorskip("httpx")
     pytest.importorskip("prometheus_client")
 
@@ -233,7 +223,7 @@ def test_prometheus_gets_histograms_and_counters(server: Server) -> None:
         await module.redis.aclose()
         return metrics
 
-    with imported("prometheus", server) as module:
+    with imported("prometheus", own_server) as module:
         metrics = asyncio.run(main(module))
         module.stop_watching()
     assert 'lock_wait_seconds_count{kind="lock:report",outcome="acquired"} 1.0' in metrics

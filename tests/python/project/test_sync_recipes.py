@@ -2,27 +2,15 @@
 
 import re
 import signal
-from contextlib import closing
 
 import psutil
 import pytest
+from support import fixtures
 from support.exclusion import assert_exclusive
-from support.recipes import RECIPES, Programs
-from support.servers import found_binaries, running_server
+from support.recipes import RECIPES
 from support.waiting import eventually
 
-
-@pytest.fixture
-def server():
-    """A private server, because the recipes use fixed key names."""
-    with running_server(next(iter(found_binaries()))) as server:
-        yield server
-
-
-@pytest.fixture
-def programs(server, tmp_path):
-    with closing(Programs(tmp_path, server.url)) as programs:
-        yield programs
+own_server, programs = fixtures.own_server, fixtures.programs
 
 
 # Two shops hang after their first page, so that their tasks cannot finish before a time limit ends them.
@@ -44,14 +32,14 @@ celery_task.print = report
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
-def test_celery_task(server, programs, tmp_path):
+def test_celery_task(own_server, programs, tmp_path):
     """A soft time limit releases the lock. A hard one, or a killed process, leaves it to expire."""
     celery = pytest.importorskip("celery")
-    admin = server.admin()
+    admin = own_server.admin()
     (tmp_path / "hanging_shops.py").write_text(HANGING_SHOPS)
     worker = programs.python("-m", "celery", "-A", "hanging_shops", "worker", "-c", "3", "-l", "INFO")
     try:
-        client = celery.Celery(broker=server.url)
+        client = celery.Celery(broker=own_server.url)
         for _ in range(3):
             client.send_task("celery_task.import_orders", ["one"])
         eventually(lambda: worker.output.count("one page 4") == 3, 40)
@@ -99,11 +87,11 @@ LOCK_ORDER = (RECIPES / "lock_order.py").read_text()
 
 
 @pytest.mark.slow
-def test_sorted_locks_do_not_deadlock(server, programs):
+def test_sorted_locks_do_not_deadlock(own_server, programs):
     first = programs.script(PAUSED, LOCK_ORDER, "30", "east", "west")
     eventually(lambda: first.lines, 30)
     second = programs.script(PAUSED, LOCK_ORDER, "30", "west", "east")
-    eventually(lambda: second.lines or server.admin().exists("lock:east:arl-queue"), 30)
+    eventually(lambda: second.lines or own_server.admin().exists("lock:east:arl-queue"), 30)
     assert second.lines == []  # it holds nothing while it waits
     assert (first.wait(), second.wait()) == (0, 0)
     assert first.lines == ["acquired lock:east", "acquired lock:west", "moved stock from east to west"]
@@ -112,13 +100,13 @@ def test_sorted_locks_do_not_deadlock(server, programs):
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
-def test_unsorted_locks_deadlock_until_one_wait_times_out(server, programs):
+def test_unsorted_locks_deadlock_until_one_wait_times_out(own_server, programs):
     unsorted = LOCK_ORDER.replace("sorted({source, target})", "(source, target)")
     patient = programs.script(PAUSED, unsorted, "60", "east", "west")
     impatient = programs.script(PAUSED, unsorted, "0.2", "west", "east")
     eventually(lambda: patient.lines and impatient.lines, 30)
     patient.process.stdin.close()
-    eventually(lambda: server.admin().exists("lock:west:arl-queue"), 30)
+    eventually(lambda: own_server.admin().exists("lock:west:arl-queue"), 30)
     assert impatient.wait() == 1
     assert re.search("LockNotAcquiredError: .*'lock:east'", impatient.lines[-1])
     assert patient.wait() == 0

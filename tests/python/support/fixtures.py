@@ -1,8 +1,11 @@
 """Fixtures with private servers. A module that needs one assigns it: `cluster = fixtures.cluster`."""
 
+from contextlib import closing
+
 import pytest
 
 from support.clusters import running_cluster
+from support.recipes import Programs
 from support.servers import running_server
 
 
@@ -11,6 +14,13 @@ def own_server(any_server):
     """A server for one test."""
     with running_server(any_server.kind) as server:
         yield server
+
+
+@pytest.fixture
+def programs(own_server, tmp_path):
+    """Starts the recipes of the manual on `own_server`, because they use fixed key names."""
+    with closing(Programs(tmp_path, own_server.url)) as programs:
+        yield programs
 
 
 @pytest.fixture(scope="module")

@@ -52,7 +52,10 @@ def suspended(server):
 
 
 class SlowLink(Looped):
-    """An address at which a replica can follow a primary. Its acknowledgements arrive `delay` seconds late."""
+    """A proxy through which a replica follows a primary. The replica's acknowledgements are `delay` seconds late.
+
+    `Proxy` cannot carry replication, because it expects commands and their replies.
+    """
 
     def __init__(self, primary):
         self._primary, self._writers = primary, []
