@@ -41,7 +41,7 @@ class Subject:
 
     @property
     def rivals(self):
-        """The asyncio primitives that it excludes. The first one makes it wait in the most complex way."""
+        """The asyncio primitives that this subject excludes. Waiting for the first takes the most steps."""
         if self.export == "MultiLock":
             first, *others = self.suffixes
             return [replace(KINDS["lock"], suffixes=(suffix,)) for suffix in (*others, first)]

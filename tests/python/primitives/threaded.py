@@ -47,7 +47,7 @@ class Threaded:
 
 
 class ThreadedApi:
-    """Stands in for the package. It replaces each caller's asyncio client by its own synchronous one."""
+    """Replaces the package in a test. It ignores each caller's asyncio client, and uses a synchronous one."""
 
     def __init__(self, port):
         self.client = redis.Redis(host="127.0.0.1", port=port)

@@ -13,9 +13,9 @@ ROOT = Path(__file__).resolve().parents[3]
 
 @pytest.fixture(scope="session")
 def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The program that takes each step on both and compares the answers; several workers may build it at once."""
+    """Build the program that compares the replies. Each pytest worker builds it in its own folder."""
     if not (ROOT / "build" / "hiredis.mk").exists():
-        pytest.skip("only `make` says where hiredis is")
+        pytest.skip("build/hiredis.mk is missing; `make test-deps` writes it")
     out = tmp_path_factory.mktemp("model")
     make = ["make", "--no-print-directory", "-f", "tests/sim/Makefile", "model", f"OUT={out}"]
     done = subprocess.run(make, cwd=ROOT, capture_output=True, text=True, timeout=300)

@@ -1,1 +1,1 @@
-"""Helpers of the Python tests: real servers, waiting for events, programs in processes of their own."""
+"""Helpers for the Python tests: real servers, proxies, child processes, and waiting for events."""

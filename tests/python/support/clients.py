@@ -1,4 +1,4 @@
-"""Clients of the tests and what they look like from the server's side."""
+"""Create asyncio clients, and inspect or change a Redisson's key on the server."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ Client = redis.asyncio.Redis
 
 
 def on_server(key: object) -> str:
-    """The name that a lock's key has on the server."""
+    """Return the name that a Redisson's key has on the server."""
     return f"redisson:{key}"
 
 
 def make_client(server: Server, **options: Any) -> redis.asyncio.Redis:
-    """A client of redis-py's for this server."""
+    """Create an asyncio client of redis-py for this server."""
     client: redis.asyncio.Redis = redis.asyncio.Redis(host=server.host, port=server.port, **options)
     return client
 
 
 async def close_client(client: Any) -> None:
-    """Closes a client of any of the supported versions (redis-py 5.0.0 knows only close())."""
+    """Close a client of any supported version. redis-py 5.0.0 has no `aclose()`."""
     await (client.aclose() if hasattr(client, "aclose") else client.close())
 
 
 @asynccontextmanager
 async def client_of(server: Server, **options: Any) -> AsyncIterator[redis.asyncio.Redis]:
-    """A client for the length of a block."""
+    """Yield a client, and close it after the block."""
     client = make_client(server, **options)
     try:
         yield client
@@ -41,22 +41,22 @@ async def client_of(server: Server, **options: Any) -> AsyncIterator[redis.async
 
 
 def connections(server: Server) -> int:
-    """How many connections this test has open, without those that only await the garbage collector."""
+    """Count the connections that this test has open, after collecting unreferenced clients."""
     gc.collect()
     return len(server.new_connections())
 
 
 def value_of(server: Server, key: object) -> str | None:
-    """The value of a lock's key on the server, or None."""
+    """Return the value of a Redisson's key, or None."""
     value = server.admin().get(on_server(key))
     return None if value is None else str(value)
 
 
 def held_by_another(server: Server, key: object, seconds: float = 60) -> None:
-    """Somebody else holds the lock from now on, whoever held it before."""
+    """Overwrite a Redisson's key with the token of another holder."""
     server.admin().set(on_server(key), "another", px=int(seconds * 1000))
 
 
 def free(server: Server, key: object) -> None:
-    """Nobody holds the lock any more."""
+    """Delete a Redisson's key."""
     server.admin().delete(on_server(key))

@@ -1,4 +1,4 @@
-"""A cluster of real servers: three primaries, and a replica for the first where that is asked for."""
+"""A cluster of real servers: three primaries, and a replica of the first."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ OPTIONS = ("--cluster-enabled", "yes", "--cluster-node-timeout", "1000", "--repl
 
 @dataclass
 class Cluster:
-    """primaries: each has a third of the slots at first; replica: of the first one."""
+    """The nodes in their initial roles. Each primary starts with a third of the slots."""
 
     primaries: list[Server]
     replica: Server
@@ -28,7 +28,7 @@ class Cluster:
         return [*self.primaries, self.replica]
 
     def slots(self, server: Server) -> set[int]:
-        """Those that it says itself to have: the others may know it later, or be wrong for a moment."""
+        """Return the slots that a node itself claims. The other nodes may learn of a change later."""
         ranges = call(server, "CLUSTER SLOTS") if server.process.poll() is None else []
         mine = [range(first, last + 1) for first, last, primary, *_ in ranges if primary[1] == server.port]
         return set(chain.from_iterable(mine))
@@ -37,7 +37,7 @@ class Cluster:
         return next(server for server in self.servers if slot in self.slots(server))
 
     def first_shard(self) -> tuple[Server, Server]:
-        """The primary that has a replica, and that one, which is up to date."""
+        """Return the current primary and replica of the first shard, once the replica is connected."""
         pair = self.primaries[0], self.replica
         eventually(
             lambda: {call(server, "ROLE")[3:4] == ["connected"] for server in pair} == {True, False}, 20
@@ -51,7 +51,7 @@ class Cluster:
             call(server, "CONFIG SET", "cluster-node-timeout", 60_000)
 
     def take_over(self, replica: Server) -> None:
-        """A planned failover; at first the others may not have heard of the replica, and do not vote for it."""
+        """Promote a replica by a manual failover. Repeat the request, since nodes vote only for replicas they know."""
         for attempt in range(100):
             if attempt % 5 == 0:
                 call(replica, "CLUSTER FAILOVER")
@@ -61,13 +61,13 @@ class Cluster:
         raise AssertionError("no failover")
 
     def move(self, slot: int, target: Server) -> None:
-        """Moves a slot with all its keys, as redis-cli does it."""
+        """Move a slot with all its keys, as redis-cli does."""
         self.begin_move(slot, target)
         self.move_keys(slot, target)
         self.end_move(slot, target)
 
     def move_all(self, slots: list[int], source: Server, target: Server) -> None:
-        """The same with many at a time: a server writes its configuration to the disk only once for all."""
+        """Move many slots in pipelines, so that each server saves its configuration only once per step."""
         here, there = call(source, "CLUSTER MYID"), call(target, "CLUSTER MYID")
         call_all(target, [("CLUSTER SETSLOT", slot, "IMPORTING", here) for slot in slots])
         call_all(source, [("CLUSTER SETSLOT", slot, "MIGRATING", there) for slot in slots])
@@ -94,7 +94,7 @@ class Cluster:
 
 
 def call(server: Server, *command: Any) -> Any:
-    """The reply as the server sends it: the client would make one of its own objects of it."""
+    """Send a command and return the raw reply, without the conversions that redis-py's methods apply."""
     return call_all(server, [command])[0]
 
 
@@ -107,23 +107,29 @@ def call_all(server: Server, commands: list[tuple[Any, ...]]) -> list[Any]:
         server.admin().connection_pool.release(connection)
 
 
-def _knows_all(server: Server) -> bool:
+def assign_slots(primaries: list[Server]) -> None:
+    """Divide the slots evenly among new cluster nodes."""
+    count = len(primaries)
+    for index, server in enumerate(primaries):
+        call(server, "CLUSTER ADDSLOTS", *range(SLOTS * index // count, SLOTS * (index + 1) // count))
+        call(server, "CLUSTER SET-CONFIG-EPOCH", index + 1)
+
+
+def _has_joined(server: Server) -> bool:
     info = call(server, "CLUSTER INFO")
     return "cluster_state:ok" in info and "cluster_known_nodes:4" in info
 
 
 @contextmanager
 def running_cluster(kind: str) -> Iterator[Cluster]:
-    """Starts four servers that know each other."""
+    """Run a cluster during the block."""
     started: list[Server] = []
     try:
         started += [start_server(kind, *OPTIONS) for _ in range(4)]
-        for i, server in enumerate(started[:3]):
-            call(server, "CLUSTER ADDSLOTS", *range(SLOTS * i // 3, SLOTS * (i + 1) // 3))
-            call(server, "CLUSTER SET-CONFIG-EPOCH", i + 1)
+        assign_slots(started[:3])
         for server in started[1:]:
             call(server, "CLUSTER MEET", HOST, started[0].port)
-        eventually(lambda: all(map(_knows_all, started)), 30, "the servers do not find each other")
+        eventually(lambda: all(map(_has_joined, started)), 30, "the servers do not find each other")
         call(started[3], "CLUSTER REPLICATE", call(started[0], "CLUSTER MYID"))
         yield Cluster(started[:3], started[3])
     finally:

@@ -1,4 +1,4 @@
-"""Values that hypothesis draws, as a list: for what is tried many at a time, or over a wire."""
+"""Draw values from Hypothesis into a list, for tests that use many of them at once."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ T = TypeVar("T")
 
 
 class EnoughError(Exception):
-    """Ends the drawing."""
+    """Stops Hypothesis once enough values have been drawn."""
 
 
 def drawn(strategy: SearchStrategy[T], count: int) -> list[T]:
-    """`count` different values, the same in each run."""
+    """Return `count` distinct values, which are the same in each run."""
     found: dict[str, T] = {}
 
     @settings(max_examples=4 * count, derandomize=True, phases=[Phase.generate], report_multiple_bugs=False)

@@ -1,4 +1,4 @@
-"""Locks that are lost while a test looks, and what is left in the task whose body was cancelled for it."""
+"""Make locks lose their leases, and check the state of a task that a loss has cancelled."""
 
 from __future__ import annotations
 
@@ -13,17 +13,19 @@ from support.waiting import iterations
 
 
 def outlive(*locks: Redisson) -> None:
-    """Blocks the loop until the leases are over; made with stall_limit=0, nobody else keeps them."""
+    """Block the loop until the leases have expired. The locks need `stall_limit=0`, or the watchdog renews them."""
     time.sleep(max(lock.remaining() for lock in locks) + 0.003)
 
 
 async def until_lost(lock: Redisson, end: float) -> None:
-    """Waits until the lock is known to be lost; nobody believes in it after `end` (of time.monotonic())."""
+    """Wait until the lock knows of its loss. Fail if it is still valid after the `time.monotonic()` value `end`."""
     while True:
-        looked = time.monotonic()  # before the look: a busy machine may stop the process after it
+        checked_at = (
+            time.monotonic()
+        )  # read first, because a busy machine may pause the process after the check
         if not lock.is_locked():
             return
-        assert looked <= end
+        assert checked_at <= end
         await asyncio.sleep(0.002)
 
 
@@ -34,15 +36,16 @@ def told(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 
 def requests() -> int:
-    """How many requests to cancel the running task are open (from Python 3.11 on)."""
+    """Return the number of pending requests to cancel the current task. Needs Python 3.11."""
     task: Any = asyncio.current_task()
     return int(task.cancelling())
 
 
 async def check_sound(after_group: bool = False) -> None:
-    """Nothing is left of a cancel: what is awaited now is not disturbed.
+    """Check that no cancellation is pending for the current task.
 
-    after_group: before Python 3.13 a TaskGroup whose child has failed may leave a request of its own.
+    Args:
+        after_group: A TaskGroup has failed. Before Python 3.13, it may leave a cancellation request of its own.
     """
     assert after_group or requests() == 0
     await iterations(4)

@@ -1,7 +1,4 @@
-"""The commands and the schedule of aioredlock-py 0.1.5, spoken with redis-py.
-
-On Python 3.10, where aioredis imports, `old_lock` is aioredlock-py itself if that is installed.
-"""
+"""A test double of aioredlock-py 0.1.5, which sends the same commands with the same timing through redis-py."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ RENEW = (
 
 
 class OldLock:
-    """Locks as aioredlock-py does: SET NX EX, up to ten tries, renewal at 0.667 ex, compare-and-delete."""
+    """Makes up to ten attempts with SET NX EX, renews after 0.667 of `ex`, and releases by compare-and-delete."""
 
     def __init__(self, client: redis.asyncio.Redis, key: str, ex: int = 20) -> None:
         self._client, self._name, self._ex = client, f"redisson:{key}", ex
@@ -52,7 +49,7 @@ class OldLock:
 
 
 def old_lock_and_client(port: int) -> tuple[Any, Any]:
-    """(lock class, client): the real ones where they can be imported, else the stand-ins."""
+    """Return aioredlock-py's lock class and an aioredis client if they can be imported, or else the test double."""
     try:
         import aioredis
         from aioredlock_py import Redisson as Original

@@ -1,4 +1,4 @@
-"""Programs that run in a process of their own."""
+"""Run Python programs in child processes."""
 
 from __future__ import annotations
 
@@ -20,31 +20,31 @@ _PACKAGE = Path(aioredlock_c.__file__).resolve().parent.parent
 
 
 def environment(**more: str) -> dict[str, str]:
-    """The environment in which the package and these helpers can be imported."""
+    """Return an environment in which the package and these helpers can be imported."""
     paths = [str(_PACKAGE), str(_HERE), os.environ.get("PYTHONPATH", "")]
     return {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, paths)), **more}
 
 
 def start(source: str, *arguments: object, flags: tuple[str, ...] = STRICT) -> subprocess.Popen[str]:
-    """Starts `python -c source arguments...`; its output comes through pipes."""
+    """Start `python -c source arguments...`, with pipes for its input and output."""
     command = [sys.executable, *flags, "-c", source, *map(str, arguments)]
     pipe = subprocess.PIPE
     return subprocess.Popen(command, env=environment(), stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
 
 def run_file(path: Path, *arguments: object, timeout: float = 60) -> subprocess.CompletedProcess[str]:
-    """Runs the program in a file, warnings being errors; multiprocessing needs the file."""
-    # CPython 3.15 warns of itself, since multiprocessing's main module has no loader.
+    """Run a program file with warnings as errors. Programs that use multiprocessing need a file."""
+    # CPython 3.15 warns that multiprocessing's main module has no loader.
     flags = (*STRICT, "-W", "ignore:Module globals is missing")
     command = [sys.executable, *flags, str(path), *map(str, arguments)]
     return subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=timeout)
 
 
-# Forks a process for each program: to start Python and to import the client takes longer than most of them run.
-NURSERY = """
+# Forks a process for each program, because starting Python and importing redis-py takes longer than most programs.
+FORK_SERVER = """
 import gc, json, os, sys
 import redis.asyncio
-gc.freeze()  # the collections at a program's end look at our own objects only
+gc.freeze()  # speeds up the garbage collections at each program's exit
 import aioredlock_c
 
 for line in sys.stdin:
@@ -60,7 +60,7 @@ for number, file in enumerate([os.devnull, *files]):
 exec(compile(source, "<string>", "exec"))
 """
 
-# Begins a program that forks, and ends, while it holds the lock "ends".
+# The beginning of a program that forks and then exits, while it holds the lock "ends".
 FORKS_AND_ENDS = """
 import asyncio, logging, os, sys
 from aioredlock_c import Lock
@@ -82,8 +82,8 @@ async def fork_and_end(client, seconds):
 
 
 @functools.cache
-def _nursery(flags: tuple[str, ...]) -> subprocess.Popen[str]:
-    command = [sys.executable, *flags, "-c", NURSERY]
+def _fork_server(flags: tuple[str, ...]) -> subprocess.Popen[str]:
+    command = [sys.executable, *flags, "-c", FORK_SERVER]
     pipe = subprocess.PIPE
     return subprocess.Popen(
         command, env=environment(), stdin=pipe, stdout=pipe, text=True, start_new_session=True
@@ -93,31 +93,30 @@ def _nursery(flags: tuple[str, ...]) -> subprocess.Popen[str]:
 def run_program(
     source: str, *arguments: object, flags: tuple[str, ...] = STRICT, timeout: float = 60
 ) -> subprocess.CompletedProcess[str]:
-    """Runs a program to its end; gives its code and output."""
-    nursery = _nursery(flags)
-    assert nursery.stdin is not None and nursery.stdout is not None
+    """Run a program to its end, and return its exit status and output."""
+    forker = _fork_server(flags)
+    assert forker.stdin is not None and forker.stdout is not None
     with tempfile.NamedTemporaryFile("r") as out, tempfile.NamedTemporaryFile("r") as error:
         print(
             json.dumps([source, [*map(str, arguments)], [out.name, error.name]]),
-            file=nursery.stdin,
+            file=forker.stdin,
             flush=True,
         )
-        if not select.select([nursery.stdout], [], [], timeout)[0]:
-            os.killpg(nursery.pid, signal.SIGKILL)
-        code = nursery.stdout.readline()
-        said = out.read(), error.read()
+        if not select.select([forker.stdout], [], [], timeout)[0]:
+            os.killpg(forker.pid, signal.SIGKILL)
+        code = forker.stdout.readline()
+        output = out.read(), error.read()
         if not code:
-            _nursery.cache_clear()
-            raise AssertionError(f"not done within {timeout} s: {said}")
-        return subprocess.CompletedProcess(source, int(code), *said)
+            _fork_server.cache_clear()
+            raise AssertionError(f"not done within {timeout} s: {output}")
+        return subprocess.CompletedProcess(source, int(code), *output)
 
 
 def run_clean(source: str, *arguments: object, flags: tuple[str, ...] = STRICT, timeout: float = 60) -> str:
-    """Runs a program that must end well and say nothing on stderr (warnings are errors); gives its stdout."""
+    """Run a program and return its stdout. It must exit with status 0 and print nothing on stderr."""
     done = run_program(source, *arguments, flags=flags, timeout=timeout)
-    # Of a busy machine, not of ours: asyncio's debug mode tells of each callback that took long, and a loop
-    # that could not run for most of an `ex` was stalled.
+    # A busy machine causes these warnings about slow callbacks and stalled loops, so they are not failures.
     busy = ("Executing <", "event loop blocked for ", "synchronous locks were stalled ")
-    said = [line for line in done.stderr.splitlines() if line and not line.startswith(busy)]
-    assert (done.returncode, said) == (0, []), f"{done.returncode}\n{done.stdout}\n{done.stderr}"
+    errors = [line for line in done.stderr.splitlines() if line and not line.startswith(busy)]
+    assert (done.returncode, errors) == (0, []), f"{done.returncode}\n{done.stdout}\n{done.stderr}"
     return done.stdout

@@ -1,4 +1,4 @@
-"""Clients whose way to the server a test can cut."""
+"""Connect clients through a proxy, so that a test can break their connections."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from support.proxy import Proxy
 from support.servers import Server
 from support.waiting import aeventually
 
-SLACK = 2.0  # seconds that a busy machine may take longer; what the tests look for takes longer still
+SLACK = 2.0  # seconds of tolerance for a busy machine; the delays that tests must detect are longer
 
 
-class _Place(Protocol):
+class _Endpoint(Protocol):
     host: str
     port: int
 
 
 @asynccontextmanager
-async def via(place: _Place, **options: Any) -> AsyncIterator[Any]:
-    """A client that connects to this place: a proxy, or a server of any kind."""
-    client = redis.asyncio.Redis(host=place.host, port=place.port, **options)
+async def via(endpoint: _Endpoint, **options: Any) -> AsyncIterator[Any]:
+    """Yield an asyncio client of a proxy or a server, and close it after the block."""
+    client = redis.asyncio.Redis(host=endpoint.host, port=endpoint.port, **options)
     try:
         yield client
     finally:
@@ -35,7 +35,7 @@ async def via(place: _Place, **options: Any) -> AsyncIterator[Any]:
 
 @contextmanager
 def proxy_before(server: Server) -> Iterator[Proxy]:
-    """A proxy before a server that knows our scripts already: each reply is then the one that matters."""
+    """Run a proxy in front of a server. Load the scripts first, so that no NOSCRIPT reply precedes the real one."""
     for text, _ in _core._scripts().values():
         server.admin().script_load(text)
     with Proxy(server.host, server.port) as proxy:
@@ -43,13 +43,13 @@ def proxy_before(server: Server) -> Iterator[Proxy]:
 
 
 async def connect_locks(client: Any) -> None:
-    """Has the connection of a client's locks opened."""
+    """Open the client's lock connection, by using a lock once."""
     async with Redisson(client, key=f"connect-{uuid.uuid4()}"):
         pass
 
 
 async def cut_and_await(proxy: Proxy, fin: bool = False) -> None:
-    """Cuts all connections and waits until the next one has come."""
+    """Close all connections, and wait until a client has reconnected."""
     opened = proxy.opened
     proxy.cut(fin)
     await aeventually(lambda: proxy.opened > opened)

@@ -1,4 +1,4 @@
-"""A master with two replicas, watched by three sentinels: each a real server of its own."""
+"""A real primary with two replicas, monitored by three sentinels."""
 
 from __future__ import annotations
 
@@ -14,10 +14,8 @@ from support.servers import HOST, Server, start_server
 from support.waiting import eventually
 
 NAME = "mymaster"
-DOWN_AFTER = (
-    1500  # ms until a sentinel takes a silent server for dead: a busy machine is silent for half a second
-)
-PATIENCE = 30.0  # seconds: an election that nobody wins is repeated after 6
+DOWN_AFTER = 1500  # ms until a server counts as failed; a busy machine can stall it for half a second
+PATIENCE = 30.0  # seconds to wait for a failover; an election without a winner is repeated after 6 s
 
 CONFIG = f"""
 sentinel monitor {NAME} {HOST} %d 2
@@ -28,7 +26,7 @@ sentinel failover-timeout {NAME} 3000
 
 @dataclass
 class Watched:
-    """The servers and the sentinels of one master's name."""
+    """The servers and the sentinels of one service name."""
 
     servers: list[Server]
     sentinels: list[Server]
@@ -38,7 +36,7 @@ class Watched:
         return [(HOST, sentinel.port) for sentinel in self.sentinels]
 
     def master(self, sentinel: int = 0) -> Server:
-        """The one that this sentinel names."""
+        """Return the primary according to this sentinel."""
         admin: Any = self.sentinels[sentinel].admin()
         _, port = admin.sentinel_get_master_addr_by_name(NAME)
         return next(server for server in self.servers if server.port == int(port))
@@ -48,27 +46,27 @@ class Watched:
         return [server for server in self.servers if server is not master]
 
     def failover(self) -> None:
-        """A planned one; returns when it has begun."""
+        """Start a manual failover, and return without waiting for its end."""
         eventually(self.begin_failover, PATIENCE, "no failover")
 
     def begin_failover(self, sentinel: int = 0) -> bool:
-        """Has this sentinel begin one; False where it cannot yet."""
+        """Ask this sentinel to start a failover. Return False if it is not ready for one."""
         admin: Any = self.sentinels[sentinel].admin()
         try:
             return bool(admin.sentinel_failover(NAME))
-        except redis.ResponseError:  # NOGOODSLAVE, INPROG: a moment later
+        except redis.ResponseError:  # NOGOODSLAVE or INPROG, both transient
             time.sleep(0.05)
             return False
 
     def is_settled(self) -> bool:
-        """Do all sentinels know one master, each other, and two replicas that follow it?"""
+        """Return whether the sentinels know each other and agree on a primary, which both replicas follow."""
         for sentinel in self.sentinels:
             admin: Any = sentinel.admin()
             state = admin.sentinel_master(NAME)
             if state["num-slaves"] < 2 or state["num-other-sentinels"] < 2 or state["flags"] != "master":
                 return False
         master = self.master()
-        for replica in self.replicas():  # a former master: the sentinels would wait for ten seconds
+        for replica in self.replicas():  # the sentinels would take 10 s to reconfigure a former primary
             if replica.admin().info("replication").get("master_port") != master.port:
                 replica.admin().replicaof(master.host, master.port)
         info = master.admin().info("replication")
@@ -78,12 +76,12 @@ class Watched:
 
 @contextmanager
 def watched_master(kind: str, *options: str) -> Iterator[Watched]:
-    """Starts all six; `options` are for the three servers."""
+    """Run all six processes during the block. `options` apply to the primary and the replicas."""
     started: list[Server] = []
     try:
         options = ("--repl-diskless-sync-delay", "0", *options)
         started += [start_server(kind, *options) for _ in range(3)]
-        for replica in started[1:]:  # not by its command line: after a restart it takes itself for a master
+        for replica in started[1:]:  # not by an option, so that a restarted server begins as a primary
             replica.admin().replicaof(HOST, started[0].port)
         started += [start_server(kind, "--sentinel", config=CONFIG % started[0].port) for _ in range(3)]
         watched = Watched(started[:3], started[3:])
@@ -95,16 +93,16 @@ def watched_master(kind: str, *options: str) -> Iterator[Watched]:
 
 
 class Switches:
-    """Hears of every `+switch-master` of the three sentinels, in a thread of its own."""
+    """Records the `+switch-master` messages of all sentinels, on background threads."""
 
     def __init__(self, watched: Watched) -> None:
         self.times: list[float] = []  # on the monotonic clock
         self._count = len(watched.sentinels)
         admins = [sentinel.admin() for sentinel in watched.sentinels]
-        self._heard = [admin.pubsub(ignore_subscribe_messages=True) for admin in admins]
-        for each in self._heard:
+        self._subscriptions = [admin.pubsub(ignore_subscribe_messages=True) for admin in admins]
+        for each in self._subscriptions:
             each.subscribe(**{"+switch-master": lambda _: self.times.append(time.monotonic())})
-        self._threads = [each.run_in_thread(0.01, daemon=True) for each in self._heard]
+        self._threads = [each.run_in_thread(0.01, daemon=True) for each in self._subscriptions]
 
     def all_know(self) -> bool:
         return len(self.times) >= self._count

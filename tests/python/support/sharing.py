@@ -1,7 +1,6 @@
-"""Loaded by `-p support.sharing`: one of several runs that share the tests (--share=I/N).
+"""A pytest plugin for sanitizer runs: it runs a part of the tests (`--share=I/N`), and then checks for leaked objects.
 
-At its end no object of ours is left. A leaked reference keeps its object in the garbage collector's lists,
-and there no leak sanitizer sees a leak.
+The leak sanitizer cannot detect a leaked reference, because the garbage collector's lists still point to the object.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ import pytest
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--share", default="0/1", help="I/N: of the tests each N-th, from the I-th on")
+    parser.addoption("--share", default="0/1", help="I/N: run every N-th test, starting at index I")
 
 
 @pytest.hookimpl(trylast=True)
@@ -23,7 +22,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def living() -> Counter[str]:
-    """How many objects of each type of ours there are."""
+    """Count the live objects of each type of the extension."""
     gc.collect()
     types = (type(thing) for thing in gc.get_objects())
     return Counter(kind.__name__ for kind in types if kind.__module__ == "aioredlock_c._core")

@@ -1,4 +1,4 @@
-"""A relay that speaks TLS to its clients and plain TCP to the server; certificates made on the spot."""
+"""A proxy that terminates TLS in front of a plain server, with newly created certificates."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ NAME = "localhost"  # the host name that the certificate is for
 
 
 def authority(directory: Path) -> tuple[ssl.SSLContext, Path]:
-    """A server's TLS context with a fresh certificate for NAME, and the file of the authority to trust."""
+    """Return a server's TLS context with a new certificate for NAME, and the CA file that clients must trust."""
     ca = trustme.CA()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     ca.issue_cert(NAME).configure_cert(context)
@@ -23,6 +23,6 @@ def authority(directory: Path) -> tuple[ssl.SSLContext, Path]:
 
 
 def relay(target_host: str, target_port: int, directory: Path) -> tuple[Proxy, Path]:
-    """A proxy (support.proxy) with TLS towards its clients, and the authority's file."""
+    """Return a `Proxy` that accepts TLS connections, and its CA file."""
     context, path = authority(directory)
     return Proxy(target_host, target_port, tls=context), path

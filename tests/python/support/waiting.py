@@ -1,4 +1,4 @@
-"""Waiting for what must happen, instead of sleeping for as long as it might take."""
+"""Wait for a condition, instead of sleeping for as long as it might take."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ import pytest
 from support.exclusion import assert_exclusive
 
 T = TypeVar("T")
-STEP = 0.005  # seconds between two looks
+STEP = 0.005  # seconds between two checks
 
 
 def eventually(predicate: Callable[[], object], timeout: float = 8.0, what: str = "") -> None:
-    """Returns as soon as `predicate()` is true; AssertionError after `timeout` seconds."""
+    """Return as soon as `predicate()` is true. After `timeout` seconds, fail with the message `what`."""
     end = time.monotonic() + timeout
     while not predicate():
         assert time.monotonic() < end, what or f"not within {timeout} s: {predicate}"
@@ -24,7 +24,7 @@ def eventually(predicate: Callable[[], object], timeout: float = 8.0, what: str 
 
 
 async def aeventually(predicate: Callable[[], object], timeout: float = 8.0, what: str = "") -> None:
-    """The same on a running loop, which goes on meanwhile."""
+    """Like `eventually`, without blocking the event loop."""
     end = time.monotonic() + timeout
     while not predicate():
         assert time.monotonic() < end, what or f"not within {timeout} s: {predicate}"
@@ -32,7 +32,10 @@ async def aeventually(predicate: Callable[[], object], timeout: float = 8.0, wha
 
 
 async def takes(least: float, most: float, action: Callable[[], Awaitable[T]]) -> T:
-    """Time a failing attempt to acquire a held lock. A busy machine may be late, but not ten times."""
+    """Check that `action()` fails to acquire a held lock after `least` to `most` seconds.
+
+    A busy machine can make it late, so it gets ten attempts.
+    """
     for _ in range(10):
         begin = time.monotonic()
         result = await action()
@@ -45,13 +48,13 @@ async def takes(least: float, most: float, action: Callable[[], Awaitable[T]]) -
 
 
 async def iterations(count: int) -> None:
-    """Lets the loop do `count` iterations."""
+    """Let the event loop run `count` iterations."""
     for _ in range(count):
         await asyncio.sleep(0)
 
 
 def noted_pauses(monkeypatch: pytest.MonkeyPatch, module: str) -> list[float]:
-    """The seconds of each pause that this module makes from now on."""
+    """Return a list that records the seconds of each `sleep()` that this module calls from now on."""
     pauses: list[float] = []
 
     def noting(seconds: float) -> Any:
