@@ -1,1 +1,1 @@
-"""Chaos on real servers: processes that use locks through faulty connections, and judges of what they did."""
+"""Chaos tests: processes use locks on real servers under random faults, and checkers examine their logs."""

@@ -1,4 +1,4 @@
-"""Read and judge the records of family.py.
+"""Read and check the records of family.py.
 
 Each line is a JSON list of an event, a hold, and a time on the shared clock:
 
@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 from contract.subjects import ALL, BY_ID, Subject
 
-from chaos.records import Done
+from chaos.records import FaultRecord
 
 PREFIX = "family:"
 LEASE = 1.0  # seconds
@@ -70,7 +70,7 @@ def _broken_rule(holders: list[Claim]) -> str | None:
     return "all keys" if any(len(claim.keys) > 1 for claim in holders) else "exclusion"
 
 
-def judge_claims(claims: list[Claim], journal: list[Done]) -> list[str]:
+def check_claims(claims: list[Claim], journal: list[FaultRecord]) -> list[str]:
     """Find keys with too many holders. A server that restarts empty excuses them for the length of one lease."""
     excused = [(fault.begin, fault.end + LEASE) for fault in journal if fault.kind == "restart_empty"]
     holders: dict[str, list[Claim]] = defaultdict(list)
@@ -84,7 +84,7 @@ def judge_claims(claims: list[Claim], journal: list[Done]) -> list[str]:
     return violations
 
 
-def judge_coverage(claims: list[Claim], subjects: list[Subject] = SUBJECTS) -> list[str]:
+def check_coverage(claims: list[Claim], subjects: list[Subject] = SUBJECTS) -> list[str]:
     """A run proves nothing about a primitive that was never held."""
     held = {claim.subject for claim in claims}
     return [f"traffic: {subject} was never held" for subject in subjects if subject not in held]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import ModuleType
 from typing import Any
 
-HOST = "chaos.invalid"  # known to the workers alone: 127.0.0.1
+HOST = "chaos.invalid"  # worker.py resolves this name to LOOPBACK, and can make the lookup fail
 LOOPBACK = "127.0.0.1"  # a cluster client connects by itself, and uvloop would not find HOST
 TIMEOUTS = {"socket_timeout": 1.0, "socket_connect_timeout": 1.0}
 

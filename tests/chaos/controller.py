@@ -1,4 +1,4 @@
-"""One run of one plan: its processes, its faults, and the verdict."""
+"""One run of one fault plan: start the processes, inject the faults, and call the checkers."""
 
 from __future__ import annotations
 
@@ -14,36 +14,36 @@ from typing import Any
 
 from contract.subjects import Subject
 
-from chaos import claims, judges
+from chaos import checkers, claims
 from chaos.clock import watch_loop
 from chaos.faults import Injector
 from chaos.fleet import RegisterProcess, Worker, finish
 from chaos.plan import RATE, WORKERS, make_plan, with_migrations
 from chaos.proxy import HOST, ChaosProxy
-from chaos.records import Done, Hold, read_lines, read_logs
-from chaos.register import Visit
+from chaos.records import FaultRecord, Hold, read_lines, read_logs
+from chaos.register import RegisterClient
 from chaos.releases import CURRENT, Version
 from chaos.topologies import TOPOLOGIES
 
 TASKS = 10  # of each worker
 KEYS = 32
-KEYS_GONE_WITHIN = 5.0  # seconds after the last process ended: the longest extended ttl
-ENOUGH = 0.75  # of the planned faults must have had an effect
+KEYS_GONE_WITHIN = 5.0  # seconds after the last worker has exited; the longest TTL that extend() can produce
+MIN_EFFECTIVE_SHARE = 0.75  # the share of the planned faults that must have had an effect
 
 
 @dataclass
 class Setup:
-    """What a run is: the same setup gives the same plan."""
+    """The settings of a run. Equal settings produce the same fault plan."""
 
     seed: int
     plan: str
     span: float  # seconds of faults
-    server: str  # kind, as support.servers has it
+    server: str  # a kind of server from support.servers
     workers: int = WORKERS
     tasks: int = TASKS
     keys: int = KEYS
-    only: str = ""  # the one kind of fault, if not all of the plan
-    cheat: str = ""  # which lock the workers use (chaos.cheats)
+    only: str = ""  # if set, the only kind of fault to inject
+    planted_bug: str = ""  # if set, the workers use this lock of planted_bugs.py
     topology: str = "single"
     versions: tuple[Version, ...] = (CURRENT,)
 
@@ -63,7 +63,7 @@ def subjects_of(version: Version) -> list[Subject]:
 
 @dataclass
 class Verdict:
-    """What a run showed."""
+    """The result of a run."""
 
     faults: Counter[str]
     counts: dict[str, int]
@@ -82,7 +82,7 @@ class Run:
         self._proxies: list[ChaosProxy] = []
         self._server = TOPOLOGIES[setup.topology](setup.server, directory, keep=setup.plan == "safe")
         self._register: RegisterProcess | None = None
-        self.slow: list[Done] = []  # when this process was
+        self.slow: list[FaultRecord] = []  # the delays of this process, which runs the proxies
 
     async def begin(self) -> None:
         setup = self._setup
@@ -100,20 +100,20 @@ class Run:
                 "tasks": setup.tasks,
                 "keys": setup.keys,
                 "register": self._register.path,
-                "cheat": setup.cheat,
-                "family": [] if setup.cheat else list(map(str, subjects_of(version))),
+                "planted_bug": setup.planted_bug,
+                "family": [] if setup.planted_bug else list(map(str, subjects_of(version))),
             }
             self._workers.append(Worker(index, self._directory, settings, version))
 
-    async def go(self) -> tuple[list[Done], dict[str, Any], list[str]]:
-        """Does the plan; gives its faults, the register's report, and what went wrong besides."""
+    async def inject_faults(self) -> tuple[list[FaultRecord], dict[str, Any], list[str]]:
+        """Return the injected faults, the register's report, and any problems with processes or leftover keys."""
         assert self._register is not None
         setup = self._setup
-        visit = await Visit.begin(self._register.path)
-        await self._all_at_work(visit)
-        watching = asyncio.ensure_future(watch_loop(self._was_slow))
-        dice = random.Random(setup.seed)
-        injector = Injector(self._workers, self._proxies, self._server, visit, dice)
+        register = await RegisterClient.connect(self._register.path)
+        await self._wait_for_workers(register)
+        watching = asyncio.ensure_future(watch_loop(self._record_delay))
+        rng = random.Random(setup.seed)
+        injector = Injector(self._workers, self._proxies, self._server, register, rng)
         began = time.monotonic()
         tasks = []
         faults = make_plan(setup.seed, setup.plan, setup.span, setup.workers, setup.only)
@@ -124,31 +124,31 @@ class Run:
             tasks.append(asyncio.ensure_future(injector.inject(fault)))
         await asyncio.gather(*tasks)
         await asyncio.sleep(max(0.0, began + setup.span - time.monotonic()))
-        wrong = await asyncio.to_thread(finish, self._workers)
-        wrong += await self._keys_left()
+        problems = await asyncio.to_thread(finish, self._workers)
+        problems += await self._keys_left()
         watching.cancel()
-        report = await visit.ask("report")
-        visit.end()
-        return injector.journal(), report, wrong
+        report = await register.ask("report")
+        register.close()
+        return injector.journal(), report, problems
 
-    def _was_slow(self, began: float, ended: float) -> None:
-        self.slow.append(Done("slow", began, ended))
+    def _record_delay(self, began: float, ended: float) -> None:
+        self.slow.append(FaultRecord("slow", began, ended))
 
-    async def _all_at_work(self, visit: Visit) -> None:
-        """Waits until each process has held something."""
+    async def _wait_for_workers(self, register: RegisterClient) -> None:
+        """Wait until each worker has held a lock."""
         seen: set[str] = set()
         for _ in range(1000):
-            seen.update(hold["hold"].split("/")[0] for hold in await visit.ask("inside"))
+            seen.update(hold["hold"].split("/")[0] for hold in await register.ask("inside"))
             if len(seen) == len(self._workers):
                 return
             await asyncio.sleep(0.02)
-        raise RuntimeError(f"only {sorted(seen)} work: " + self._said())
+        raise RuntimeError(f"only {sorted(seen)} have held a lock: " + self._worker_errors())
 
-    def _said(self) -> str:
+    def _worker_errors(self) -> str:
         return "".join(path.read_text()[-2000:] for path in sorted(self._directory.glob("*.err")))
 
     async def _keys_left(self) -> list[str]:
-        """Nothing that nobody holds stays on the server for longer than its ttl."""
+        """Check that all keys of locks are deleted or expire once the workers have exited."""
         killed = set().union(*(worker.killed for worker in self._workers))
         until = time.monotonic() + KEYS_GONE_WITHIN
         while keys := await self._server.keys_left(killed):
@@ -167,17 +167,19 @@ class Run:
         await self._server.stop()
 
 
-def judge(setup: Setup, faults: judges.Faults, report: dict[str, Any], holds: list[Hold]) -> list[str]:
-    """All judges' violations."""
-    violations = judges.judge_register(report, faults)
-    violations += judges.judge_stale_writes(report, holds)
-    violations += judges.judge_intervals(holds, faults)
-    violations += judges.judge_told(holds, faults)
+def check_all(
+    setup: Setup, faults: checkers.FaultHistory, report: dict[str, Any], holds: list[Hold]
+) -> list[str]:
+    """Return the violations that the checkers of checkers.py find."""
+    violations = checkers.check_register(report, faults)
+    violations += checkers.check_stale_writes(report, holds)
+    violations += checkers.check_overlaps(holds, faults)
+    violations += checkers.check_loss_reports(holds, faults)
     if setup.plan == "safe":
-        violations += judges.judge_needless(holds)
-        violations += judges.judge_kept(holds, faults)
-    wanted = round(ENOUGH * RATE[setup.plan] * setup.span)
-    violations += judges.judge_traffic(holds, setup.span, setup.workers, len(faults.journal), wanted)
+        violations += checkers.check_early_losses(holds)
+        violations += checkers.check_watchdog(holds, faults)
+    wanted = round(MIN_EFFECTIVE_SHARE * RATE[setup.plan] * setup.span)
+    violations += checkers.check_traffic(holds, setup.span, setup.workers, len(faults.journal), wanted)
     return violations
 
 
@@ -185,25 +187,26 @@ async def _run(setup: Setup, directory: Path) -> Verdict:
     run = Run(setup, directory)
     try:
         await run.begin()
-        journal, report, wrong = await run.go()
+        journal, report, problems = await run.inject_faults()
     finally:
         await run.end()
     holds, slow = read_logs(directory)
-    violations = wrong + judge(setup, judges.Faults(journal, holds, slow + run.slow), report, holds)
+    history = checkers.FaultHistory(journal, holds, slow + run.slow)
+    violations = problems + check_all(setup, history, report, holds)
     family = claims.read_claims(read_lines(directory, "family-*.log"))
-    violations += claims.judge_claims(family, journal)
+    violations += claims.check_claims(family, journal)
     counts = {
         "acquisitions": len(holds),
         "renewed": sum(hold.renewed for hold in holds),
         "blocked": sum(len(hold.blocked) for hold in holds),
-        "losses told": sum(len(hold.told) for hold in holds),
+        "losses reported": sum(len(hold.loss_reports) for hold in holds),
         "writes accepted": report["counts"].get("accepted", 0),
         "writes refused": report["counts"].get("refused", 0) + report["counts"].get("late", 0),
         **Counter(sorted(claim.subject.kind for claim in family)),
     }
     faults = Counter(fault.kind for fault in journal)
     if faults["block"]:
-        faults["block"] = min(faults["block"], counts["blocked"])  # the others were asked for in vain
+        faults["block"] = min(faults["block"], counts["blocked"])  # a worker may ignore the request
     by_version: dict[Version, list[claims.Claim]] = {version: [] for version in setup.versions}
     for claim in family:
         by_version[setup.version_of(int(claim.hold.partition(".")[0]))].append(claim)
@@ -211,7 +214,7 @@ async def _run(setup: Setup, directory: Path) -> Verdict:
 
 
 def run_plan(setup: Setup, keep: Path | None = None) -> Verdict:
-    """Does a run and judges it. With `keep` its files stay there where there are violations."""
+    """Run a plan and check the result. If there are violations, copy the logs to a folder in `keep`."""
     directory = Path(tempfile.mkdtemp(prefix="arl-chaos-"))
     try:
         verdict = asyncio.run(_run(setup, directory))

@@ -25,7 +25,7 @@ from chaos.clock import now
 from chaos.records import Log
 
 WAIT_TIMEOUT = 1.0  # seconds
-MAX_PAUSE = 1.0  # seconds between attempts; more load would delay the holders that judges.py times
+MAX_PAUSE = 1.0  # seconds between attempts; more load would delay the holders that checkers.py times
 CHECK_INTERVAL = 0.2  # seconds between two records of a holder
 EXCLUSIVE_KEYS = 16  # shared by Lock, RLock, MultiLock and `locked`
 READ_WRITE_LOCKS = 3
@@ -43,21 +43,21 @@ def create(subject: Subject, client: object, name: str, wait: float) -> object:
 class Attempt:
     """One `with` statement with random keys and duration. It writes the records that claims.py reads."""
 
-    def __init__(self, subject: Subject, client: object, dice: random.Random, log: Log, hold: str) -> None:
+    def __init__(self, subject: Subject, client: object, rng: random.Random, log: Log, hold: str) -> None:
         self._log, self._hold = log, hold
-        self._seconds = dice.uniform(0.0, 0.1) if dice.random() < 0.95 else dice.uniform(0.3, 1.2 * LEASE)
+        self._seconds = rng.uniform(0.0, 0.1) if rng.random() < 0.95 else rng.uniform(0.3, 1.2 * LEASE)
         if subject.kind == "large_semaphore":
             name = "large"
             self._seconds += 0.8  # so that it is full most of the time
         elif subject.limit > 1:
-            name = f"small{dice.randrange(SMALL_SEMAPHORES)}"
+            name = f"small{rng.randrange(SMALL_SEMAPHORES)}"
         elif subject.side:
-            name = f"rw{dice.randrange(READ_WRITE_LOCKS)}"
+            name = f"rw{rng.randrange(READ_WRITE_LOCKS)}"
         else:
-            name, numbers = "key", dice.sample(range(EXCLUSIVE_KEYS), len(subject.suffixes))
+            name, numbers = "key", rng.sample(range(EXCLUSIVE_KEYS), len(subject.suffixes))
             subject = replace(subject, suffixes=tuple(map(str, numbers)))
         self._subject, self._keys = subject, subject.names(PREFIX + name)
-        wait = 0 if dice.random() < 0.1 else WAIT_TIMEOUT
+        wait = 0 if rng.random() < 0.1 else WAIT_TIMEOUT
         self._lock = create(subject, client, PREFIX + name, wait)
 
     def _work(self, handle) -> Iterator[float]:
@@ -105,17 +105,17 @@ async def use_family(
     subjects += [each for each in subjects if each.kind == "large_semaphore"]
 
     async def repeat(number: int, subject: Subject) -> None:
-        dice = random.Random(f"{seed} {worker} family {number}")
+        rng = random.Random(f"{seed} {worker} family {number}")
         for count in itertools.count():
-            await asyncio.sleep(dice.uniform(0.0, MAX_PAUSE))
+            await asyncio.sleep(rng.uniform(0.0, MAX_PAUSE))
             if finishing.is_set():
                 return
             client = sync_client if subject.threaded else async_client
-            attempt = Attempt(subject, client, dice, log, f"{worker}/{number}-{count}")
+            attempt = Attempt(subject, client, rng, log, f"{worker}/{number}-{count}")
             if subject.threaded:
                 await asyncio.wrap_future(threads.submit(attempt.run))
             else:
-                await attempt.arun(dice.uniform(0.0, 0.05) if dice.random() < 0.1 else None)
+                await attempt.arun(rng.uniform(0.0, 0.05) if rng.random() < 0.1 else None)
 
     while True:
         try:  # a synchronous cluster client connects in its constructor

@@ -1,4 +1,4 @@
-"""How each fault of a plan is done to the processes, the connections and the server of a run."""
+"""Inject each kind of fault into the workers, the connections or the server of a run."""
 
 from __future__ import annotations
 
@@ -13,40 +13,40 @@ from chaos.clock import now
 from chaos.fleet import Worker
 from chaos.plan import Fault
 from chaos.proxy import ChaosProxy
-from chaos.records import Done
-from chaos.register import Visit
+from chaos.records import FaultRecord
+from chaos.register import RegisterClient
 from chaos.server import ChaosServer
 from chaos.topologies import ChaosCluster
 
-MARGIN = 0.15  # seconds of a lease that a stopped process has left when it goes on
-SHORTEST = 0.03  # seconds: a shorter stop is none
-TRIES = 40  # looks for somebody who holds a lock
+MARGIN = 0.15  # seconds that must be left of each lease when a suspended process resumes
+MIN_SUSPENSION = 0.03  # seconds; a shorter suspension does not count as a fault
+MAX_ATTEMPTS = 40  # attempts to find a current holder
 
 
 @dataclass
 class Injector:
-    """Does the faults; `done` is the journal of them."""
+    """Injects and records faults. The method for each kind returns whether the fault had an effect."""
 
     workers: Sequence[Worker]
     proxies: Sequence[ChaosProxy]
     server: ChaosServer
-    register: Visit
-    dice: random.Random
-    done: list[Done] = field(default_factory=list)
+    register: RegisterClient
+    rng: random.Random
+    records: list[FaultRecord] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        # A process is stopped or killed by one fault at a time.
+        # Only one fault at a time may suspend or kill a worker.
         self._busy = [asyncio.Lock() for _ in self.workers]
-        self._asking = asyncio.Lock()
+        self._register_lock = asyncio.Lock()
 
     async def inject(self, fault: Fault) -> None:
-        """Does one fault, to its end, and puts it on record."""
-        way: dict[str, Callable[[Fault, Done], Awaitable[bool]]] = {
+        """Inject one fault, wait until it is over, and record it."""
+        methods: dict[str, Callable[[Fault, FaultRecord], Awaitable[bool]]] = {
             "delay": self._delay,
             "cut": self._cut,
             "black_hole": self._black_hole,
             "half_open": self._half_open,
-            "no_name": self._no_name,
+            "dns_failure": self._dns_failure,
             "slow_login": self._slow_login,
             "stop": self._stop,
             "kill": self._kill,
@@ -58,18 +58,19 @@ class Injector:
             "delete": self._delete,
             "stop_beyond": self._stop_beyond,
         }
-        done = Done(fault.kind, now(), 0.0, self.workers[fault.worker].name if fault.worker >= 0 else "")
-        done.hit = await way[fault.kind](fault, done)
-        done.end = done.end or now()
-        self.done.append(done)
+        worker = self.workers[fault.worker].name if fault.worker >= 0 else ""
+        record = FaultRecord(fault.kind, now(), 0.0, worker)
+        record.hit = await methods[fault.kind](fault, record)
+        record.end = record.end or now()
+        self.records.append(record)
 
-    def journal(self) -> list[Done]:
-        """The faults that had an effect."""
-        return [done for done in self.done if done.hit]
+    def journal(self) -> list[FaultRecord]:
+        """Return the faults that had an effect."""
+        return [record for record in self.records if record.hit]
 
     async def _inside(self) -> list[dict[str, Any]]:
-        """Who is in now, by the register."""
-        async with self._asking:
+        """Ask the register for the current holders."""
+        async with self._register_lock:
             inside: list[dict[str, Any]] = await self.register.ask("inside")
             return inside
 
@@ -78,35 +79,35 @@ class Injector:
 
     # ---- connections ----
 
-    async def _delay(self, fault: Fault, done: Done) -> bool:
+    async def _delay(self, fault: Fault, record: FaultRecord) -> bool:
         return await self.proxies[fault.worker].delay(fault.seconds, fault.amount)
 
-    async def _cut(self, fault: Fault, done: Done) -> bool:
-        return await self.proxies[fault.worker].cut(int(fault.amount), fault.way)
+    async def _cut(self, fault: Fault, record: FaultRecord) -> bool:
+        return await self.proxies[fault.worker].cut(int(fault.amount), fault.mode)
 
-    async def _black_hole(self, fault: Fault, done: Done) -> bool:
-        return await self.proxies[fault.worker].swallow(("up", "down"), fault.seconds, fault.way)
+    async def _black_hole(self, fault: Fault, record: FaultRecord) -> bool:
+        return await self.proxies[fault.worker].swallow(("up", "down"), fault.seconds, fault.mode)
 
-    async def _half_open(self, fault: Fault, done: Done) -> bool:
-        direction, way = fault.way.split()
-        return await self.proxies[fault.worker].swallow((direction,), fault.seconds, way)
+    async def _half_open(self, fault: Fault, record: FaultRecord) -> bool:
+        direction, mode = fault.mode.split()
+        return await self.proxies[fault.worker].swallow((direction,), fault.seconds, mode)
 
-    async def _no_name(self, fault: Fault, done: Done) -> bool:
-        self.workers[fault.worker].lose_name(fault.seconds)
+    async def _dns_failure(self, fault: Fault, record: FaultRecord) -> bool:
+        self.workers[fault.worker].fail_dns(fault.seconds)
         await self.proxies[fault.worker].cut(-1, "rst")
         await asyncio.sleep(fault.seconds)
         return True
 
-    async def _slow_login(self, fault: Fault, done: Done) -> bool:
+    async def _slow_login(self, fault: Fault, record: FaultRecord) -> bool:
         return await self.proxies[fault.worker].delay_logins(fault.seconds, fault.amount)
 
     # ---- processes ----
 
-    async def _stop(self, fault: Fault, done: Done) -> bool:
-        """Stops a process for less than is left of each lease that it holds."""
+    async def _stop(self, fault: Fault, record: FaultRecord) -> bool:
+        """Suspend a worker, and resume it before any of its leases expires."""
         worker = self.workers[fault.worker]
         async with self._busy[fault.worker]:
-            done.begin, done.worker = now(), worker.name
+            record.begin, record.worker = now(), worker.name
             worker.signal(signal.SIGSTOP)
             try:
                 ends = [hold["until"] for hold in await self._held_by(worker)]
@@ -114,30 +115,30 @@ class Injector:
                 await asyncio.sleep(max(0.0, min(left, fault.seconds)))
             finally:
                 worker.signal(signal.SIGCONT)
-            return left >= SHORTEST
+            return left >= MIN_SUSPENSION
 
-    async def _kill(self, fault: Fault, done: Done) -> bool:
+    async def _kill(self, fault: Fault, record: FaultRecord) -> bool:
         async with self._busy[fault.worker]:
             self.workers[fault.worker].kill()
         return True
 
-    async def _block(self, fault: Fault, done: Done) -> bool:
+    async def _block(self, fault: Fault, record: FaultRecord) -> bool:
         async with self._busy[fault.worker]:
             self.workers[fault.worker].block()
         return True
 
-    async def _stop_beyond(self, fault: Fault, done: Done) -> bool:
-        """Stops a process that holds something until all its leases are over."""
+    async def _stop_beyond(self, fault: Fault, record: FaultRecord) -> bool:
+        """Suspend a worker that holds a lock until all its leases have expired."""
         worker = self.workers[fault.worker]
         async with self._busy[fault.worker]:
-            for _ in range(TRIES):
-                done.begin, done.worker = now(), worker.name
+            for _ in range(MAX_ATTEMPTS):
+                record.begin, record.worker = now(), worker.name
                 worker.signal(signal.SIGSTOP)
                 try:
                     if held := await self._held_by(worker):
-                        # A renewal may have been written since the holder announced its lease's end.
+                        # The lease may have been renewed since the register last heard from the holder.
                         await asyncio.sleep(max(hold["ex"] for hold in held) + fault.seconds)
-                        done.end = now()
+                        record.end = now()
                         return True
                 finally:
                     worker.signal(signal.SIGCONT)
@@ -146,29 +147,29 @@ class Injector:
 
     # ---- the server ----
 
-    async def _restart(self, fault: Fault, done: Done) -> bool:
+    async def _restart(self, fault: Fault, record: FaultRecord) -> bool:
         await self.server.restart(fault.seconds)
         return True
 
-    async def _silence(self, fault: Fault, done: Done) -> bool:
+    async def _silence(self, fault: Fault, record: FaultRecord) -> bool:
         await self.server.silence(fault.seconds)
         return True
 
-    async def _migrate(self, fault: Fault, done: Done) -> bool:
+    async def _migrate(self, fault: Fault, record: FaultRecord) -> bool:
         assert isinstance(self.server, ChaosCluster)
         return await self.server.migrate(fault.seconds)
 
-    async def _delete(self, fault: Fault, done: Done) -> bool:
-        """Deletes a key in whose lease somebody believes, preferably not one that just ends."""
-        for _ in range(TRIES):
+    async def _delete(self, fault: Fault, record: FaultRecord) -> bool:
+        """Delete the key of a random current holder."""
+        for _ in range(MAX_ATTEMPTS):
             inside = await self._inside()
             if inside:
-                hold = self.dice.choice(inside)
-                done.begin = now()
-                token = await self.server.take(hold["key"])
-                done.end = now()
+                hold = self.rng.choice(inside)
+                record.begin = now()
+                token = await self.server.delete_key(hold["key"])
+                record.end = now()
                 if token is not None:
-                    done.token = token
+                    record.token = token
                     return True
             await asyncio.sleep(0.02)
         return False

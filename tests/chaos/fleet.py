@@ -1,4 +1,4 @@
-"""The processes of a run: the register and the workers, each worker behind a proxy of its own."""
+"""The child processes of a run: the workers and the register."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,23 +18,23 @@ from support.programs import environment
 from chaos.releases import CURRENT, Version
 
 TESTS = Path(__file__).resolve().parent.parent
-END_WITHIN = 12.0  # seconds from the end of its input to a worker's own
+EXIT_TIMEOUT = 12.0  # seconds for a worker to exit after its stdin is closed
 
 
 def start(
     module: str, argument: str, output: int, errors: Path, version: Version = CURRENT
 ) -> subprocess.Popen[bytes]:
-    """Starts `python -m chaos.module argument`; what it says on stderr goes to a file."""
+    """Start `python -m chaos.<module> <argument>`, with its stderr appended to the file `errors`."""
     paths = os.pathsep.join((str(TESTS), environment()["PYTHONPATH"]))  # the working directory precedes these
     command = [sys.executable, "-m", f"chaos.{module}", argument]
-    with open(errors, "ab") as said:
+    with open(errors, "ab") as stderr:
         return subprocess.Popen(
             command,
             cwd=version.folder if version.commit else None,
             env=environment(PYTHONPATH=paths),
             stdin=subprocess.PIPE,
             stdout=output,
-            stderr=said,
+            stderr=stderr,
         )
 
 
@@ -44,7 +43,7 @@ def has_uvloop() -> bool:
 
 
 class Worker:
-    """A worker and those that are started in its place."""
+    """A worker process, which is replaced whenever it is killed. Each replacement is a new generation."""
 
     def __init__(self, index: int, directory: Path, settings: dict[str, Any], version: Version) -> None:
         self._version = version
@@ -52,17 +51,17 @@ class Worker:
         self._directory = directory
         self._settings = settings
         self._generation = 0
-        self.died: list[str] = []  # what ended without being told to
+        self.problems: list[str] = []  # unexpected exits and tracebacks
         self.process = self._start()
 
     @property
     def name(self) -> str:
-        """Of the process that runs now."""
+        """The index and the generation of the current process."""
         return f"{self._index}.{self._generation}"
 
     @property
     def killed(self) -> set[str]:
-        """The names of the processes that were killed in this place."""
+        """The names of the earlier generations."""
         return {f"{self._index}.{generation}" for generation in range(self._generation)}
 
     def _start(self) -> subprocess.Popen[bytes]:
@@ -79,64 +78,61 @@ class Worker:
     def signal(self, number: signal.Signals) -> None:
         self.process.send_signal(number)
 
-    def _tell(self, line: str) -> None:
+    def _send(self, line: str) -> None:
         assert self.process.stdin is not None
         self.process.stdin.write(f"{line}\n".encode())
         self.process.stdin.flush()
 
     def block(self) -> None:
-        """Has the next body that can do so stop its loop."""
-        self._tell("block")
+        """Make the worker block its event loop in the next critical section with a short TTL."""
+        self._send("block")
 
-    def lose_name(self, seconds: float) -> None:
-        """For so long the process does not find the server's name."""
-        self._tell(f"no_name {seconds}")
+    def fail_dns(self, seconds: float) -> None:
+        """Make the worker's lookups of the server's host name fail for `seconds`."""
+        self._send(f"dns_failure {seconds}")
 
     def kill(self) -> None:
-        """Kills the process and starts another one in its place."""
+        """Kill the process, and start the next generation."""
         self._check_alive()
-        self._end()
+        self.stop()
         self._generation += 1
         self.process = self._start()
 
     def _check_alive(self) -> None:
         if self.process.poll() is not None:
-            self.died.append(f"the process {self.name} ended by itself: status {self.process.returncode}")
+            self.problems.append(f"the process {self.name} exited early: status {self.process.returncode}")
 
     def finish(self) -> None:
-        """Tells the process to end."""
+        """Ask the process to exit."""
         self._check_alive()
         assert self.process.stdin is not None
         self.process.stdin.close()
 
     def check_finished(self, until: float) -> None:
-        """Waits until it has ended, as it was told, until this time of time.monotonic()."""
+        """Wait for the exit until the `time.monotonic()` value `until`, and record any problem."""
         try:
             status = self.process.wait(max(0.0, until - time.monotonic()))
         except subprocess.TimeoutExpired:
-            self.died.append(f"the process {self.name} does not end")
+            self.problems.append(f"the process {self.name} does not exit")
         else:
             if status:
-                self.died.append(f"the process {self.name} ended with status {status}")
-        said = self._errors.read_text(errors="replace")
-        if "Traceback" in said:
-            told = said[said.find("Traceback") :][:3000]
-            self.died.append(f"a worker of the place {self._index} said:\n{told}")
+                self.problems.append(f"the process {self.name} ended with status {status}")
+        stderr = self._errors.read_text(errors="replace")
+        if "Traceback" in stderr:
+            excerpt = stderr[stderr.find("Traceback") :][:3000]
+            self.problems.append(f"worker {self._index} printed:\n{excerpt}")
 
-    def _end(self) -> None:
-        """Ends the process at once, also if it is stopped."""
+    def stop(self) -> None:
+        """Kill the process, even if it is suspended."""
         self.process.kill()
         self.process.wait()
         if self.process.stdin is not None:
             self.process.stdin.close()
 
-    def stop(self) -> None:
-        self._end()
-
 
 @dataclass
 class RegisterProcess:
-    """The process of the fencing register, at a Unix socket in the run's directory."""
+    """The process of register.py, which listens on a Unix socket in the run's directory."""
 
     path: str
     process: subprocess.Popen[bytes]
@@ -158,12 +154,11 @@ class RegisterProcess:
                 pipe.close()
 
 
-def finish(workers: Iterable[Worker]) -> list[str]:
-    """Has all workers end; what was wrong with them."""
-    ones = list(workers)
-    until = time.monotonic() + END_WITHIN
-    for worker in ones:
+def finish(workers: list[Worker]) -> list[str]:
+    """Ask all workers to exit, wait for them, and return their problems."""
+    until = time.monotonic() + EXIT_TIMEOUT
+    for worker in workers:
         worker.finish()
-    for worker in ones:
+    for worker in workers:
         worker.check_finished(until)
-    return [what for worker in ones for what in worker.died]
+    return [what for worker in workers for what in worker.problems]

@@ -1,4 +1,4 @@
-"""A proxy before the server whose connections fail in every way that a network's do."""
+"""A TCP proxy that injects network faults. Unlike `support.proxy`, it forwards bytes without parsing commands."""
 
 from __future__ import annotations
 
@@ -10,26 +10,28 @@ from collections import Counter
 from support.looped import reset
 
 HOST = "127.0.0.1"
-LATE = 2.0  # seconds within which what is delayed still reaches the server after its connection has ended
+LATE_DELIVERY_TIMEOUT = (
+    2.0  # seconds for which a delayed request is still delivered after its client has disconnected
+)
 # Cluster clients reconnect often in an outage. An overloaded proxy that accepts them all runs out of descriptors.
 BACKLOG = 8
 
 
 class _Link:
-    """A client's connection, ours to the server, and the directions in which bytes were lost."""
+    """A client's connection to the proxy, and the proxy's connection to the server."""
 
     def __init__(self, client: asyncio.StreamWriter, server: asyncio.StreamWriter) -> None:
         self.client = client
         self.server = server
-        self.spoiled: set[str] = set()
-        self.bite = -1  # bytes of the next reply that pass before the cut; negative: no cut
+        self.dead_directions: set[str] = set()  # the directions that have lost bytes, and so must stay dead
+        self.cut_after = -1  # if not negative, disconnect after this many bytes of the next reply
         self.fin = False
-        self.in_hand = False  # a request is delayed
-        self.late = 0.0  # seconds that its first answer takes longer
+        self.has_delayed_request = False
+        self.first_reply_delay = 0.0  # seconds
         self.was_cut = False
 
     def cut(self) -> None:
-        """Ends the client's side. What is in hand still reaches the server, later."""
+        """Disconnect the client. A delayed request still reaches the server afterwards."""
         self.was_cut = True
         if self.fin:
             self.client.close()
@@ -45,9 +47,9 @@ class ChaosProxy:
         self._listeners: list[asyncio.Server] = []
         self._links: set[_Link] = set()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._dead: Counter[str] = Counter()  # faults that swallow what goes up or down
+        self._dead: Counter[str] = Counter()  # the number of current faults that drop data, by direction
         self._delays: list[float] = []
-        self._logins: list[float] = []  # likewise, of the first answer on a connection
+        self._login_delays: list[float] = []  # the current delays of the first reply on a new connection
         self.ports: dict[int, int] = {}
 
     @property
@@ -73,27 +75,30 @@ class ChaosProxy:
     # ---- faults ----
 
     async def delay(self, seconds: float, each: float) -> bool:
-        """For so many seconds whatever comes is passed on `each` seconds late."""
+        """For `seconds`, delay all data by `each` seconds."""
         self._delays.append(each)
         await asyncio.sleep(seconds)
         self._delays.remove(each)
         return True
 
     async def delay_logins(self, seconds: float, each: float) -> bool:
-        """Ends every connection; for so many seconds the first answer on a new one comes `each` seconds late."""
-        self._logins.append(each)
+        """Close all connections. Then, for `seconds`, delay the first reply on a new one by `each` seconds."""
+        self._login_delays.append(each)
         was_cut = await self.cut(-1, "rst")
         await asyncio.sleep(seconds)
-        self._logins.remove(each)
+        self._login_delays.remove(each)
         return was_cut
 
-    async def cut(self, bite: int, way: str) -> bool:
-        """Ends every connection: at once, or after `bite` bytes of its next reply. False: nothing was cut."""
-        links = [link for link in self._links if link.bite < 0]
+    async def cut(self, cut_after: int, mode: str) -> bool:
+        """Close all connections after `cut_after` bytes of their next reply, or at once if that is -1.
+
+        Return whether any connection was closed within a second.
+        """
+        links = [link for link in self._links if link.cut_after < 0]
         for link in links:
-            link.fin = way == "fin"
-            link.bite = bite
-            if bite < 0:
+            link.fin = mode == "fin"
+            link.cut_after = cut_after
+            if cut_after < 0:
                 link.cut()
         for _ in range(20 if links else 0):
             if any(link.was_cut for link in links):
@@ -101,14 +106,14 @@ class ChaosProxy:
             await asyncio.sleep(0.05)
         return False
 
-    async def swallow(self, directions: tuple[str, ...], seconds: float, way: str) -> bool:
-        """What goes in these directions vanishes; then the connections are reset, or stay dead."""
+    async def swallow(self, directions: tuple[str, ...], seconds: float, mode: str) -> bool:
+        """For `seconds`, drop all data in these directions. The affected connections are then reset or stay dead."""
         self._dead.update(directions)
         await asyncio.sleep(seconds)
         self._dead.subtract(directions)
-        if way == "rst":
+        if mode == "rst":
             for link in list(self._links):
-                if link.spoiled:
+                if link.dead_directions:
                     link.cut()
         return True
 
@@ -134,14 +139,14 @@ class ChaosProxy:
             return
         link = _Link(writer, to_server)
         self._links.add(link)
-        link.late = sum(self._logins)
+        link.first_reply_delay = sum(self._login_delays)
         up = asyncio.ensure_future(self._pump(reader, to_server, link, "up"))
         down = asyncio.ensure_future(self._pump(from_server, writer, link, "down"))
         try:
             await asyncio.wait((up, down), return_when=asyncio.FIRST_COMPLETED)
             writer.close()
-            if link.in_hand:
-                await asyncio.wait((up,), timeout=LATE)
+            if link.has_delayed_request:
+                await asyncio.wait((up,), timeout=LATE_DELIVERY_TIMEOUT)
         finally:
             self._links.discard(link)
             for pump in (up, down):
@@ -154,21 +159,21 @@ class ChaosProxy:
     ) -> None:
         with contextlib.suppress(OSError):
             while chunk := await reader.read(65536):
-                if self._dead[direction] > 0 or direction in link.spoiled:
-                    link.spoiled.add(direction)
+                if self._dead[direction] > 0 or direction in link.dead_directions:
+                    link.dead_directions.add(direction)
                     continue
                 if self._delays:
-                    link.in_hand = link.in_hand or direction == "up"
+                    link.has_delayed_request = link.has_delayed_request or direction == "up"
                     await asyncio.sleep(sum(self._delays))
-                if direction == "down" and link.late:
-                    await asyncio.sleep(link.late)
-                    link.late = 0.0
-                if direction == "down" and link.bite >= 0:
-                    writer.write(chunk[: link.bite])
-                    await asyncio.sleep(0.02)  # a reset overtakes what was written just before
+                if direction == "down" and link.first_reply_delay:
+                    await asyncio.sleep(link.first_reply_delay)
+                    link.first_reply_delay = 0.0
+                if direction == "down" and link.cut_after >= 0:
+                    writer.write(chunk[: link.cut_after])
+                    await asyncio.sleep(0.02)  # a reset would discard data that the client has not read yet
                     link.cut()
                     return
                 writer.write(chunk)
                 if direction == "up":
-                    link.in_hand = False
+                    link.has_delayed_request = False
                 await writer.drain()

@@ -1,15 +1,15 @@
-"""What a worker writes down of its holds, event by event, and the holds that the judges read from it.
+"""The log in which a worker records its holds, and the `Hold` objects that the checkers read from it.
 
-Each line is a JSON list: the event, the hold, a time on the shared clock, and what belongs to the event:
+Each line is a JSON list of an event, the name of a hold, a time on the shared clock, and further fields:
 
-    got      key, token, ex, lease end        acquire gave the lock
-    entered  number                           the register answered the entry
-    look     held, lease end                  what is_locked() and remaining() said
-    blocked  end                              the loop was blocked from the event's time to this one
-    left                                      release is called next
-    told                                      on_lost was called
-    refused                                   the register refused a write
-    slow     end                              (of a process) its loop was blocked, or did not get a processor
+    acquired  key, token, ex, lease end   acquire() has succeeded
+    entered   fencing token               the register has admitted the holder
+    checked   held, lease end             the results of is_locked() and remaining()
+    blocked   end                         the hold has blocked the event loop from the event's time until `end`
+    left                                  release() is called next
+    lost                                  on_lost was called
+    refused                               the register has refused a write
+    slow      end                         the event loop was delayed; this event names a worker, not a hold
 """
 
 from __future__ import annotations
@@ -23,57 +23,57 @@ from typing import Any
 
 @dataclass
 class Hold:
-    """One hold of one task: what it believed, and what it was told."""
+    """One acquisition by one task, as that task saw it. All times are on the shared clock."""
 
     hold: str
     key: str
     token: str
     ex: float
-    got: float
-    begun: float  # its lease was asked for after this, even if another of its process had it first
-    until: float  # the last lease end that it knew
+    acquired_at: float
+    requested_at: float  # the earliest time at which the lease can have been set or last renewed
+    until: float  # the latest end of the lease that the task has seen
     entered: float | None = None
-    number: int = 0
-    looks: list[tuple[float, bool]] = field(default_factory=list)
+    number: int = 0  # the register's fencing token
+    checks: list[tuple[float, bool]] = field(default_factory=list)  # the times and results of is_locked()
     blocked: list[tuple[float, float]] = field(default_factory=list)
     left: float | None = None
-    told: list[float] = field(default_factory=list)
+    loss_reports: list[float] = field(default_factory=list)  # the calls of on_lost
     refused: float | None = None
-    renewed: bool = False  # its lease end moved on
+    renewed: bool = False
 
     @property
     def worker(self) -> str:
-        """The process: index and generation."""
+        """The name of the worker process."""
         return self.hold.rsplit("/", 1)[0]
 
     @property
     def lost_at(self) -> float | None:
-        """When its task first knew of a loss; None: never, or only after it had left."""
-        times = [at for at, held in self.looks if not held] + self.told
+        """The time at which the task first knew of a loss, or None if it knew of none before the release."""
+        times = [at for at, held in self.checks if not held] + self.loss_reports
         known = [at for at in times if self.left is None or at <= self.left]
         return min(known) if known else None
 
     @property
     def end(self) -> float:
-        """When it ended: release called, a loss told, or the lease over; not before it still believed."""
+        """The time of the release, the loss or the expiry, but not before the last `is_locked()` that returned True."""
         ends = [self.until, *(at for at in (self.left, self.lost_at) if at is not None)]
-        return max([min(ends), *(at for at, held in self.looks if held)])
+        return max([min(ends), *(at for at, held in self.checks if held)])
 
 
 @dataclass
-class Done:
-    """A fault that was done: when it began and ended, on the shared clock, and whom it hit."""
+class FaultRecord:
+    """An injected fault, with its start and end on the shared clock."""
 
     kind: str
     begin: float
     end: float
-    worker: str = ""  # the process that it hit; of a fault of the server: none
-    token: str = ""  # of delete
-    hit: bool = True  # it had an effect
+    worker: str = ""  # empty for a fault of the server
+    token: str = ""  # the token in a deleted key
+    hit: bool = True  # whether the fault had an effect
 
 
 class Log:
-    """A worker's log. What was added is on record even if the process is killed the moment after."""
+    """A worker's log. It is unbuffered, so a kill loses no event."""
 
     def __init__(self, path: Path) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -88,9 +88,9 @@ class Log:
 def _apply(hold: Hold, event: str, at: float, more: list[Any]) -> None:
     if event == "entered":
         hold.entered, hold.number = at, more[0]
-    elif event == "look":
+    elif event == "checked":
         held, until = more
-        hold.looks.append((at, held))
+        hold.checks.append((at, held))
         if held:
             hold.renewed = hold.renewed or until > hold.until + hold.ex / 5
             hold.until = max(hold.until, until)
@@ -98,8 +98,8 @@ def _apply(hold: Hold, event: str, at: float, more: list[Any]) -> None:
         hold.blocked.append((at, more[0]))
     elif event == "left":
         hold.left = at
-    elif event == "told":
-        hold.told.append(at)
+    elif event == "lost":
+        hold.loss_reports.append(at)
     elif event == "refused":
         hold.refused = at
     else:
@@ -107,24 +107,22 @@ def _apply(hold: Hold, event: str, at: float, more: list[Any]) -> None:
 
 
 def read_holds(lines: list[str]) -> list[Hold]:
-    """The holds in the lines of one or more logs."""
+    """Return the holds in the lines of one or more logs."""
     holds: dict[str, Hold] = {}
     for line in lines:
         event, name, at, *more = json.loads(line)
-        if event == "got":
+        if event == "acquired":
             key, token, ex, until = more
             holds[name] = Hold(name, key, token, ex, at, until - ex, until)
-        elif (
-            event != "slow" and name in holds
-        ):  # else its lease was over before its task ran: nobody worked under it
+        elif event != "slow" and name in holds:  # a lease that expired before its task ran has no "acquired"
             _apply(holds[name], event, at, more)
     return list(holds.values())
 
 
-def read_slow(lines: list[str]) -> list[Done]:
-    """When which process was slow, in the lines of one or more logs."""
+def read_slow(lines: list[str]) -> list[FaultRecord]:
+    """Return the periods in which workers were delayed."""
     events = map(json.loads, lines)
-    return [Done("slow", event[2], event[3], event[1]) for event in events if event[0] == "slow"]
+    return [FaultRecord("slow", event[2], event[3], event[1]) for event in events if event[0] == "slow"]
 
 
 def read_lines(directory: Path, pattern: str) -> list[str]:
@@ -136,7 +134,7 @@ def read_lines(directory: Path, pattern: str) -> list[str]:
     return lines
 
 
-def read_logs(directory: Path) -> tuple[list[Hold], list[Done]]:
+def read_logs(directory: Path) -> tuple[list[Hold], list[FaultRecord]]:
     """Return the holds in all logs of a run, and when processes were slow."""
     lines = read_lines(directory, "worker-*.log")
     return read_holds(lines), read_slow(lines)

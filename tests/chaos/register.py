@@ -1,7 +1,7 @@
-"""The fencing register: the resource that the locks protect, in a process of its own.
+"""The fencing register: the shared resource that the locks protect, in its own process.
 
-It draws a number at each entry and refuses a write with a lower one. `Register` is the judge, a function of
-its inputs; below it are the process that serves it and the workers' connection to it.
+It issues an increasing fencing token, here called `number`, to each holder that enters, and refuses writes with an
+older one. `Register` has the logic without any I/O. The rest of the file is its server and its client.
 """
 
 from __future__ import annotations
@@ -17,103 +17,107 @@ from typing import Any
 
 from chaos.clock import now
 
-LINE = 1 << 26  # bytes of one line at most: the report of a run is one
+MAX_LINE_BYTES = 1 << 26  # the report of a whole run is a single line
 
 
 @dataclass
-class Place:
-    """Who is in, or was in last."""
+class Entry:
+    """The current or the most recent holder of a key."""
 
     number: int
     hold: str
     token: str
     ex: float
-    until: float  # the announced end of its lease
-    out: bool = False
+    until: float  # the end of the lease, as the holder has last reported it
+    has_left: bool = False
 
 
 @dataclass
 class Register:
-    """Judge 1. Of the times `at` is when the worker knew, `time` when the register hears of it."""
+    """Flags holders of one key whose leases were valid at the same time.
 
-    places: dict[str, Place] = field(default_factory=dict)
-    numbers: dict[tuple[str, str], int] = field(default_factory=dict)  # of a key and token
-    successors: dict[tuple[str, str], tuple[Place, float]] = field(default_factory=dict)  # of a key and hold
+    In all methods, `at` and `checked_at` are the times at which the worker checked its lease, `until` is the end of
+    that lease, and `time` is when the request arrived.
+    """
+
+    entries: dict[str, Entry] = field(default_factory=dict)
+    numbers: dict[tuple[str, str], int] = field(default_factory=dict)  # by key and lock token
+    successors: dict[tuple[str, str], tuple[Entry, float]] = field(default_factory=dict)  # by key and hold
     counts: Counter[str] = field(default_factory=Counter)
     flags: list[dict[str, Any]] = field(default_factory=list)
     journal: list[tuple[str, str, int, float]] = field(default_factory=list)  # accepted writes
 
     def enter(self, key: str, hold: str, token: str, ex: float, at: float, until: float, time: float) -> int:
-        """The number of an entry; 0 for one that is refused.
+        """Admit a holder and return its number, or return 0 to refuse it.
 
-        A token draws its number at its first entry: a lease that is handed on keeps it. One that comes with
-        a lower number than another had since is refused, and so is one whose end passed on its way.
+        Holds that share a lock token after a local hand-off also share its number. A holder is refused if a higher
+        number has been issued meanwhile, or if its lease expired before the request arrived.
         """
         if until <= time:
             self.counts["late"] += 1
             return 0
-        before = self.places.get(key)
+        before = self.entries.get(key)
         highest = before.number if before is not None else 0
-        place = Place(self.numbers.setdefault((key, token), highest + 1), hold, token, ex, until)
+        entry = Entry(self.numbers.setdefault((key, token), highest + 1), hold, token, ex, until)
         if before is not None:
-            if place.number < highest:
+            if entry.number < highest:
                 self.counts["refused"] += 1
-                self._flag("a believer's entry refused", key, place, before, at)
+                self._flag("entry refused under a valid lease", key, entry, before, at)
                 return 0
-            self.successors[key, before.hold] = (place, at)
-            if not before.out and before.until > at:
-                self._flag("entered while occupied", key, before, place, at)
-        self.places[key] = place
+            self.successors[key, before.hold] = (entry, at)
+            if not before.has_left and before.until > at:
+                self._flag("entered while occupied", key, before, entry, at)
+        self.entries[key] = entry
         self.counts["entered"] += 1
-        return place.number
+        return entry.number
 
     def write(
-        self, key: str, hold: str, token: str, number: int, looked: float, until: float, time: float
+        self, key: str, hold: str, token: str, number: int, checked_at: float, until: float, time: float
     ) -> bool:
-        """Whether a write is accepted. The writer held at `looked`, its lease then ending at `until`."""
-        place = self.places[key]
-        if number < place.number or hold != place.hold:
+        """Return whether a write is accepted."""
+        entry = self.entries[key]
+        if number < entry.number or hold != entry.hold:
             self.counts["refused"] += 1
             successor, entered = self.successors[key, hold]
-            # What was only slow on its way is refused too, and rightly so: its lease was over by then.
-            if entered < max(looked, until):
-                writer = Place(number, hold, token, 0.0, until)
-                self._flag("a believer's write refused", key, writer, successor, entered)
+            # A write that was delayed beyond the end of its lease is refused too, but is not a violation.
+            if entered < max(checked_at, until):
+                writer = Entry(number, hold, token, 0.0, until)
+                self._flag("write refused under a valid lease", key, writer, successor, entered)
             return False
-        if place.out or until <= time:
+        if entry.has_left or until <= time:
             self.counts["late"] += 1
             return False
-        place.until = max(place.until, until)
+        entry.until = max(entry.until, until)
         self.counts["accepted"] += 1
         self.journal.append((key, hold, number, time))
         return True
 
     def leave(self, key: str, hold: str) -> None:
-        """This holder calls release next."""
-        place = self.places[key]
-        if place.hold == hold:
-            place.out = True
+        """Record that the holder is about to release the lock."""
+        entry = self.entries[key]
+        if entry.hold == hold:
+            entry.has_left = True
 
     def inside(self, time: float) -> list[dict[str, Any]]:
-        """Who is in now."""
+        """Return the current holders."""
         return [
-            {"key": key, "hold": place.hold, "token": place.token, "ex": place.ex, "until": place.until}
-            for key, place in self.places.items()
-            if not place.out and place.until > time
+            {"key": key, "hold": entry.hold, "token": entry.token, "ex": entry.ex, "until": entry.until}
+            for key, entry in self.entries.items()
+            if not entry.has_left and entry.until > time
         ]
 
     def report(self) -> dict[str, Any]:
-        """What it counted, what it flagged, and the writes that it accepted: key, hold, number, time."""
+        """Return the counters, the flagged conflicts, and the key, hold, number and time of each accepted write."""
         return {"counts": dict(self.counts), "flags": self.flags, "journal": self.journal}
 
-    def _flag(self, what: str, key: str, one: Place, other: Place, at: float) -> None:
-        """Two that believe at a time: `one` did, and `other` came at `at`, or was there by then."""
+    def _flag(self, what: str, key: str, one: Entry, other: Entry, at: float) -> None:
+        """Record that `other` held the key at time `at`, while the lease of `one` was still valid."""
         holds, tokens = (one.hold, other.hold), (one.token, other.token)
         self.flags.append({"what": what, "key": key, "holds": holds, "tokens": tokens, "at": at})
 
 
-def answer(register: Register, words: list[Any], time: float) -> object:
-    """The answer to one line of a worker's or the controller's."""
+def answer(register: Register, request: list[Any], time: float) -> object:
+    """Execute one request of a worker or of the controller, and return the reply."""
     verbs: dict[str, Callable[..., object]] = {
         "enter": partial(register.enter, time=time),
         "write": partial(register.write, time=time),
@@ -121,14 +125,14 @@ def answer(register: Register, words: list[Any], time: float) -> object:
         "inside": partial(register.inside, time=time),
         "report": register.report,
     }
-    return verbs[words[0]](*words[1:])
+    return verbs[request[0]](*request[1:])
 
 
 async def serve(path: str) -> None:
-    """Serves at this Unix socket until standard input ends."""
+    """Serve on this Unix socket until stdin is closed."""
     register = Register()
 
-    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def serve_client(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while line := await reader.readline():
                 writer.write(json.dumps(answer(register, json.loads(line), now())).encode() + b"\n")
@@ -138,31 +142,31 @@ async def serve(path: str) -> None:
         finally:
             writer.close()
 
-    async with await asyncio.start_unix_server(talk, path):
+    async with await asyncio.start_unix_server(serve_client, path):
         print("ready", flush=True)
         await asyncio.to_thread(sys.stdin.read)
 
 
-class Visit:
-    """A connection to the register, for one task: one question at a time."""
+class RegisterClient:
+    """A connection to the register. It supports only one request at a time, so each task has its own."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
 
     @classmethod
-    async def begin(cls, path: str) -> Visit:
-        return cls(*await asyncio.open_unix_connection(path, limit=LINE))
+    async def connect(cls, path: str) -> RegisterClient:
+        return cls(*await asyncio.open_unix_connection(path, limit=MAX_LINE_BYTES))
 
     async def ask(self, verb: str, *arguments: object) -> Any:
-        """Asks `answer` in the register's process."""
+        """Call a method of the `Register`, and return its result."""
         self._writer.write(json.dumps([verb, *arguments]).encode() + b"\n")
         line = await self._reader.readline()
         if not line:
             raise ConnectionError("the register is gone")
         return json.loads(line)
 
-    def end(self) -> None:
+    def close(self) -> None:
         self._writer.close()
 
 

@@ -6,16 +6,16 @@ import asyncio
 import random
 import subprocess
 from collections.abc import Callable
-from contextlib import ExitStack
 from pathlib import Path
 from typing import TypeVar
 
 import redis.asyncio
 from redis.crc import key_slot
+from support.clients import close_client
 from support.clusters import call, call_all, running_cluster
-from support.servers import Server, start_server
+from support.servers import HOST, Server, start_server
 
-from chaos.server import HOST, ChaosServer, Route
+from chaos.server import ChaosServer, Route
 
 T = TypeVar("T")
 
@@ -25,20 +25,17 @@ NEVER_MS = 86_400_000  # until an unresponsive server counts as failed
 class ChaosSentinel(ChaosServer):
     """A primary and a sentinel. Each worker has its own service name, which leads to that worker's proxy."""
 
-    def __init__(self, kind: str, directory: Path, keep: bool) -> None:
-        super().__init__(kind, directory, keep)
-        self._sentinel = start_server(kind, "--sentinel", config="")
+    async def start(self) -> None:
+        await super().start()
+        self._sentinel = start_server(self.kind, "--sentinel", config="")
+        self._cleanup.callback(self._sentinel.stop)
 
     def route(self, proxies: dict[int, int]) -> Route:
-        port = proxies[self.port]
+        port = proxies[self.ports[0]]
         service = f"proxy-{port}"
         call(self._sentinel, "SENTINEL MONITOR", service, HOST, port, 2)  # it cannot reach this quorum
         call(self._sentinel, "SENTINEL SET", service, "down-after-milliseconds", NEVER_MS)
         return {"port": self._sentinel.port, "service": service}
-
-    async def stop(self) -> None:
-        self._sentinel.stop()
-        await super().stop()
 
 
 class ChaosCluster(ChaosServer):
@@ -46,16 +43,16 @@ class ChaosCluster(ChaosServer):
 
     def __init__(self, kind: str, directory: Path, keep: bool) -> None:
         super().__init__(kind, directory, keep)
-        self._stack = ExitStack()
-        self._dice = random.Random(0)
+        self._rng = random.Random(0)
         self._migrating = asyncio.Lock()
 
     async def start(self) -> None:
-        self._cluster = self._stack.enter_context(running_cluster(self.kind))
+        self._cluster = self._cleanup.enter_context(running_cluster(self.kind))
         for node in self._cluster.servers:
             call(node, "CONFIG SET", "cluster-node-timeout", NEVER_MS)
         self.ports = [node.port for node in self._cluster.servers]
         self._admin = redis.asyncio.RedisCluster(HOST, self.ports[0], decode_responses=True)
+        self._cleanup.push_async_callback(close_client, self._admin)
 
     def route(self, proxies: dict[int, int]) -> Route:
         return {"port": proxies[self.ports[0]], "remap": list(proxies.items())}
@@ -77,7 +74,7 @@ class ChaosCluster(ChaosServer):
         between these steps.
         """
         async with self._migrating:
-            primaries = self._dice.sample(self._cluster.primaries, len(self._cluster.primaries))
+            primaries = self._rng.sample(self._cluster.primaries, len(self._cluster.primaries))
             for source in primaries:
                 if key := await self._step(call, source, "RANDOMKEY"):
                     break
@@ -101,14 +98,10 @@ class ChaosCluster(ChaosServer):
             call(source, "MIGRATE", HOST, target.port, "", 0, 10_000, "KEYS", *keys)
 
     def _process_to_silence(self) -> subprocess.Popen[bytes]:
-        return self._dice.choice(self._cluster.primaries).process
+        return self._rng.choice(self._cluster.primaries).process
 
     async def _keys(self) -> list[str]:
         return [key for node in self._cluster.primaries for key in call(node, "KEYS", "*")]
-
-    async def stop(self) -> None:
-        await super().stop()
-        self._stack.close()
 
 
 TOPOLOGIES = {"single": ChaosServer, "sentinel": ChaosSentinel, "cluster": ChaosCluster}

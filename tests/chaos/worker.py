@@ -1,7 +1,7 @@
-"""A process of a run: tasks that take locks, work under them, and write down what they believed.
+"""A worker process. Its tasks acquire locks, write to the register under them, and log the state of their leases.
 
-Its only argument is the settings as JSON. On its standard input "block" has the next body stop the loop, and
-"no_name SECONDS" makes the server's name unknown; it ends, with status 0, when the input does.
+Its only argument is `Settings` as JSON. The line "block" on stdin makes a critical section block the event loop, and
+"dns_failure SECONDS" makes lookups of the server's host name fail. The process exits when stdin is closed.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ import redis.asyncio
 from redis.exceptions import RedisClusterException, RedisError
 
 from aioredlock_c import LockNotOwnedError, Redisson, _core, label_locks
-from chaos.cheats import LOCKS
 from chaos.clients import HOST, new_client
 from chaos.clock import now, watch_loop
 from chaos.family import use_family
+from chaos.planted_bugs import LOCKS
 from chaos.records import Log
-from chaos.register import Visit
+from chaos.register import RegisterClient
 
 TTLS = {"safe": (1.0, 1.0, 1.5, 2.0, 3.0), "unsafe": (1.0, 1.0, 1.2, 1.5)}
-BLOCKING_TTL = 1.5  # seconds: a body with a longer one does not stop its loop
-PATIENCE = 2.0  # seconds that a task waits for a lock
+MAX_BLOCKING_TTL = 1.5  # seconds; only holds with at most this TTL block the event loop
+WAIT_TIMEOUT = 2.0  # seconds
 
 
 @dataclass
 class Settings:
-    """What a worker is told at its start. `name` is its index and generation, which no other process has."""
+    """The settings of a worker. `name` is its index and generation, and is unique within a run."""
 
     name: str
     plan: str
@@ -47,32 +47,33 @@ class Settings:
     loop: str
     register: str
     log: str
-    cheat: str
+    planted_bug: str
     family: list[str]  # the subjects of family.py
     release: str  # the folder of an earlier release that must have been imported, if any
 
 
 @dataclass
 class Carried:
-    """What a lock carries of the hold that it is acquired for."""
+    """The `carry` of a lock, which tells `on_lost` the name of the hold."""
 
     hold: str
 
 
 def lease_end(lock: Redisson) -> float:
-    """When the lease ends, on the shared clock, a millisecond too late rather than too early."""
+    """Return the end of the lease on the shared clock, at most 1 ms too late, or 0 if there is no valid lease."""
     while True:
         before = now()
         left = lock.remaining()
         after = now()
-        if after - before < 0.001:  # else the process was stopped between the two looks
+        if after - before < 0.001:  # otherwise the process was suspended in between
             return after + left if left > 0 else 0.0
 
 
-def report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Reports what goes wrong on the loop, as a loop does by itself, but for the end of a stream.
+def handle_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log the loop's errors as usual, except for connection errors in futures that were never retrieved.
 
-    Where a cycle is collected a stream's future of its own end may go before the protocol that looks at it.
+    A broken stream stores its error in a future, which its protocol retrieves in `__del__`. If both are collected as
+    part of a cycle, the future may be finalized first, and then logs a traceback that would fail the run.
     """
     future_unseen = str(context.get("message")).startswith("Future exception was never retrieved")
     if not (future_unseen and isinstance(context.get("exception"), OSError)):
@@ -80,22 +81,22 @@ def report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
 
 
 class Worker:
-    """The tasks of a process share a client, so that the wait queue of the process hands leases on."""
+    """The tasks of one process. They share a client, so that leases are handed from task to task."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._log = Log(Path(settings.log))
         self._finishing = asyncio.Event()
-        self._to_block = 0  # bodies that have yet to stop the loop
+        self._to_block = 0  # requests to block the loop that are still pending
         self._look_up = socket.getaddrinfo
-        self._unknown_until = 0.0
-        socket.getaddrinfo = self._find
-        self._lock_type = LOCKS[settings.cheat]
+        self._dns_fails_until = 0.0
+        socket.getaddrinfo = self._resolve
+        self._lock_type = LOCKS[settings.planted_bug]
 
     async def run(self) -> None:
-        """Works until standard input ends."""
+        """Run the tasks until stdin is closed."""
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(report)
+        loop.set_exception_handler(handle_loop_error)
         threading.Thread(target=self._listen, args=(loop,), daemon=True).start()
         settings = self._settings
         client = new_client(redis.asyncio, **settings.route)
@@ -107,14 +108,14 @@ class Worker:
                     settings.name, settings.seed, settings.family, directory, self._finishing, settings.route
                 )
             )
-        watching = asyncio.ensure_future(watch_loop(self._stood_still))
+        watching = asyncio.ensure_future(watch_loop(self._record_delay))
         try:
             await asyncio.gather(*jobs)
         finally:
             watching.cancel()
             await (client.aclose() if hasattr(client, "aclose") else client.close())
 
-    def _stood_still(self, began: float, ended: float) -> None:
+    def _record_delay(self, began: float, ended: float) -> None:
         self._log.add("slow", self._settings.name, began, ended)
 
     def _listen(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -122,11 +123,11 @@ class Worker:
             if line == "block\n":
                 loop.call_soon_threadsafe(self._block_next)
             else:
-                self._unknown_until = now() + float(line.split()[1])
+                self._dns_fails_until = now() + float(line.split()[1])
         loop.call_soon_threadsafe(self._finishing.set)
 
-    def _find(self, host: Any, *arguments: Any, **named: Any) -> Any:
-        if host == HOST and now() < self._unknown_until:
+    def _resolve(self, host: Any, *arguments: Any, **named: Any) -> Any:
+        if host == HOST and now() < self._dns_fails_until:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return self._look_up("127.0.0.1" if host == HOST else host, *arguments, **named)
 
@@ -134,106 +135,108 @@ class Worker:
         self._to_block += 1
 
     async def _task(self, client: Any, number: int) -> None:
-        """One task: a lock after the other."""
-        dice = random.Random(f"{self._settings.seed} {self._settings.name} {number}")
-        visit = await Visit.begin(self._settings.register)
+        """Use one random lock after another."""
+        rng = random.Random(f"{self._settings.seed} {self._settings.name} {number}")
+        register = await RegisterClient.connect(self._settings.register)
         count = 0
         while not self._finishing.is_set():
-            await asyncio.sleep(dice.uniform(0.0, 0.04))
+            await asyncio.sleep(rng.uniform(0.0, 0.04))
             count += 1
             try:
-                await self._one(client, dice, visit, f"{self._settings.name}/{number}-{count}")
+                await self._use_lock(client, rng, register, f"{self._settings.name}/{number}-{count}")
             except (RedisError, RedisClusterException, OSError) as error:
                 if isinstance(error, LockNotOwnedError):
-                    continue  # told at the release
-                await asyncio.sleep(dice.uniform(0.02, 0.1))
-        visit.end()
+                    continue  # the release has found a loss, which on_lost has logged
+                await asyncio.sleep(rng.uniform(0.02, 0.1))
+        register.close()
 
-    async def _one(self, client: Any, dice: random.Random, visit: Visit, hold: str) -> None:
-        """Takes a lock, works under it, and gives it back."""
-        ex = dice.choice(TTLS[self._settings.plan])
+    async def _use_lock(self, client: Any, rng: random.Random, register: RegisterClient, hold: str) -> None:
+        """Acquire a random lock, work under it, and release it."""
+        ex = rng.choice(TTLS[self._settings.plan])
         lock = self._lock_type(
             client,
-            key=f"k{dice.randrange(self._settings.keys)}",
+            key=f"k{rng.randrange(self._settings.keys)}",
             ex=ex,
             carry=Carried(hold),
-            blocking_timeout=PATIENCE,
-            on_lost=self._told,
+            blocking_timeout=WAIT_TIMEOUT,
+            on_lost=self._on_lost,
         )
-        if dice.random() < 0.3:
-            async with lock as got:
-                if got is not None:
-                    await self._work(lock, ex, dice, visit, hold)
-        elif await self._acquired(lock, dice):
+        if rng.random() < 0.3:
+            async with lock as entered:
+                if entered is not None:
+                    await self._work(lock, ex, rng, register, hold)
+        elif await self._acquire(lock, rng):
             try:
-                await self._work(lock, ex, dice, visit, hold)
+                await self._work(lock, ex, rng, register, hold)
             finally:
                 await lock.release()
 
-    async def _acquired(self, lock: Redisson, dice: random.Random) -> bool:
-        """Acquires; in the safe plan some tasks are cancelled while they wait."""
-        if self._settings.plan != "safe" or dice.random() > 0.1:
+    async def _acquire(self, lock: Redisson, rng: random.Random) -> bool:
+        """Return whether the lock was acquired. In the safe plan, some acquires are cancelled while they wait."""
+        if self._settings.plan != "safe" or rng.random() > 0.1:
             return await lock.acquire()
         waiting = asyncio.ensure_future(lock.acquire())
-        await asyncio.wait((waiting,), timeout=dice.uniform(0.0, 0.05))
+        await asyncio.wait((waiting,), timeout=rng.uniform(0.0, 0.05))
         waiting.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             return await waiting
         return False
 
-    async def _work(self, lock: Redisson, ex: float, dice: random.Random, visit: Visit, hold: str) -> None:
-        """Writes under the lock for a while, and looks before each write."""
+    async def _work(
+        self, lock: Redisson, ex: float, rng: random.Random, register: RegisterClient, hold: str
+    ) -> None:
+        """Write to the register for a random time, and check the lease before each write."""
         log, key = self._log, lock.key
         at, until = now(), lease_end(lock)
         if until == 0.0:
             return
         token = lock.uuid()
-        log.add("got", hold, at, key, token, ex, until)
-        number = await visit.ask("enter", key, hold, token, ex, at, until)
+        log.add("acquired", hold, at, key, token, ex, until)
+        number = await register.ask("enter", key, hold, token, ex, at, until)
         if number:
             log.add("entered", hold, now(), number)
-        await self._extended(lock, ex, dice)
-        end = at + (dice.uniform(0.0, 0.06) if dice.random() < 0.85 else dice.uniform(0.3, 2.0 * ex))
+        await self._maybe_extend(lock, ex, rng)
+        end = at + (rng.uniform(0.0, 0.06) if rng.random() < 0.85 else rng.uniform(0.3, 2.0 * ex))
         while True:
-            looked, held = now(), lock.is_locked()
+            checked_at, held = now(), lock.is_locked()
             until = lease_end(lock)
-            log.add("look", hold, looked, held, until)
-            if not held or looked >= end or not number or self._finishing.is_set():
+            log.add("checked", hold, checked_at, held, until)
+            if not held or checked_at >= end or not number or self._finishing.is_set():
                 break
-            if self._to_block and ex <= BLOCKING_TTL:
+            if self._to_block and ex <= MAX_BLOCKING_TTL:
                 self._block(hold, ex)
                 continue
-            await asyncio.sleep(dice.uniform(0.0, 0.03))  # the write on its way
-            if not await visit.ask("write", key, hold, token, number, looked, until):
+            await asyncio.sleep(rng.uniform(0.0, 0.03))  # simulates the latency of the write
+            if not await register.ask("write", key, hold, token, number, checked_at, until):
                 log.add("refused", hold, now())
                 break
-            await asyncio.sleep(dice.uniform(0.01, 0.05))
-        await visit.ask("leave", key, hold)
+            await asyncio.sleep(rng.uniform(0.01, 0.05))
+        await register.ask("leave", key, hold)
         log.add("left", hold, now())
 
     def _block(self, hold: str, ex: float) -> None:
-        """What a body must not do: the watchdog keeps the leases of this process meanwhile."""
+        """Block the event loop beyond the TTL, so that only the watchdog thread can renew this process's leases."""
         self._to_block -= 1
         began = now()
         time.sleep(2 * ex)
         self._log.add("blocked", hold, began, now())
 
-    async def _extended(self, lock: Redisson, ex: float, dice: random.Random) -> None:
-        """In the safe plan some leases are extended."""
-        if self._settings.plan == "safe" and dice.random() < 0.05:
+    async def _maybe_extend(self, lock: Redisson, ex: float, rng: random.Random) -> None:
+        """In the safe plan, extend some of the leases."""
+        if self._settings.plan == "safe" and rng.random() < 0.05:
             with contextlib.suppress(RedisError):
-                await lock.extend(ex * dice.uniform(0.5, 1.5))
+                await lock.extend(ex * rng.uniform(0.5, 1.5))
 
-    def _told(self, lock: Redisson, error: Exception) -> None:
+    def _on_lost(self, lock: Redisson, error: Exception) -> None:
         carried = lock.carry
         assert isinstance(carried, Carried) and isinstance(error, LockNotOwnedError)
-        self._log.add("told", carried.hold, now())
+        self._log.add("lost", carried.hold, now())
 
 
 def main(text: str) -> None:
     settings = Settings(**json.loads(text))
     assert _core.__file__.startswith(settings.release), _core.__file__
-    label_locks(settings.name)  # whose entries are left in a queue?
+    label_locks(settings.name)  # identifies the queue entries that a killed worker leaves behind
 
     async def work() -> None:
         await Worker(settings).run()

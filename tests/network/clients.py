@@ -85,7 +85,7 @@ def finish(clients: list[Client]) -> None:
 
 
 def all_claims(clients: Iterable[Client]) -> list[Claim]:
-    """Return the claims of all clients in the order in which they began, as `judge_claims` needs them."""
+    """Return the claims of all clients in the order in which they began, as `check_claims` needs them."""
     return sorted((claim for client in clients for claim in client.claims()), key=lambda claim: claim.begin)
 
 

@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import replace
 
 import pytest
-from chaos.claims import judge_claims
+from chaos.claims import check_claims
 from chaos.clock import now
 from contract.subjects import ALL
 
@@ -112,7 +112,7 @@ def check_history(clients):
     claims = all_claims(clients)
     errors = Counter(error for _, _, error in all_events(clients, "failed"))
     print(f"{len(claims)} holds; errors: {dict(errors)}")
-    assert judge_claims(claims, journal=[]) == []
+    assert check_claims(claims, journal=[]) == []
     assert all_events(clients, "unexpected") == []
     for label, _, waited, wait_timeout in all_events(clients, "waited"):
         assert waited < wait_timeout + MAX_WAIT_OVERRUN, label

@@ -1,7 +1,7 @@
 """A partition isolates the primary together with the holders, and the sentinels promote a replica."""
 
 import pytest
-from chaos.claims import judge_claims
+from chaos.claims import check_claims
 from chaos.clock import now
 from contract.subjects import ALL
 
@@ -46,11 +46,11 @@ def run_split_brain(network, servers, log_directory, *, protected):
 
 def test_protected_locks_never_have_too_many_holders(network, servers, tmp_path):
     claims = run_split_brain(network, servers, tmp_path, protected=True)
-    assert judge_claims(claims, journal=[]) == []
+    assert check_claims(claims, journal=[]) == []
 
 
 def test_every_unprotected_lock_gets_too_many_holders(network, servers, tmp_path):
     """This control shows that the scenario is dangerous, and that the checker detects its overlaps."""
     claims = run_split_brain(network, servers, tmp_path, protected=False)
     for subject in SUBJECTS:
-        assert judge_claims([claim for claim in claims if claim.subject == subject], journal=[]), subject
+        assert check_claims([claim for claim in claims if claim.subject == subject], journal=[]), subject

@@ -24,7 +24,7 @@ from chaos.releases import Version, built_releases
 DEFAULT_RELEASE = "6e18bed"
 
 
-def judge(run: Run) -> list[str]:
+def check_overlaps(run: Run) -> list[str]:
     """Print a line for each group of locks, and return the violations of mutual exclusion."""
     for group, contests in itertools.groupby(run.contests, lambda contest: contest.group):
         found = [run.overlaps(contest) for contest in contests]
@@ -48,7 +48,7 @@ def passes(name: str, kind: str, use_tls: bool, earlier: list[Version]) -> bool:
             run.play()
         except ScenarioError as error:
             failures.append(str(error))
-    failures += judge(run)
+    failures += check_overlaps(run)
     if failures:
         print(*(f"  FAILED: {each}" for each in failures), f"  logs: {folder}", sep="\n", flush=True)
     else:

@@ -24,9 +24,9 @@ from chaos.failover.topologies import (
     FAST_DETECTION_MS,
     HASH_TAG,
     SLOW_DETECTION_MS,
-    Cluster,
+    ClusterTopology,
     ScenarioError,
-    Sentinels,
+    SentinelTopology,
     Topology,
     wait_for,
 )
@@ -46,9 +46,9 @@ class Scenario:
 
 
 SCENARIOS = {
-    "sentinel-partition": Scenario(Sentinels, crash=False),
-    "sentinel-crash": Scenario(Sentinels, crash=True),
-    "cluster-crash": Scenario(Cluster, crash=True),
+    "sentinel-partition": Scenario(SentinelTopology, crash=False),
+    "sentinel-crash": Scenario(SentinelTopology, crash=True),
+    "cluster-crash": Scenario(ClusterTopology, crash=True),
 }
 
 

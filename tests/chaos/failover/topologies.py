@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from typing import NamedTuple
 
 import redis
-from support.clusters import SLOTS, call
+from support.clusters import assign_slots, call
 from support.servers import HOST, Server, start_server
 
 from chaos.failover.gate import Gate
@@ -91,7 +91,7 @@ class Topology:
         )
 
 
-class Sentinels(Topology):
+class SentinelTopology(Topology):
     name = "sentinel"
 
     def __init__(self, stack: ExitStack, kind: str, tls: ssl.SSLContext) -> None:
@@ -119,7 +119,7 @@ class Sentinels(Topology):
             call(sentinel, "SENTINEL SET", SERVICE, "down-after-milliseconds", milliseconds)
 
 
-class Cluster(Topology):
+class ClusterTopology(Topology):
     """Two more primaries, which store no locks, vote for the successor."""
 
     name = "cluster"
@@ -133,9 +133,7 @@ class Cluster(Topology):
         primaries = [self.primary, self._start_member(), self._start_member()]
         self.ports = [each.gate.port for each in primaries]
         call(self.follower.server, "CONFIG SET", "cluster-replica-no-failover", "yes")
-        for index, (server, _) in enumerate(primaries):
-            call(server, "CLUSTER ADDSLOTS", *range(SLOTS * index // 3, SLOTS * (index + 1) // 3))
-            call(server, "CLUSTER SET-CONFIG-EPOCH", index + 1)
+        assign_slots([each.server for each in primaries])
         for server, other in itertools.combinations(self.servers, 2):
             call(server, "CLUSTER MEET", HOST, other.port)
         for _, gate in (*primaries, self.successor, self.follower):

@@ -1,11 +1,11 @@
-"""The chaos judges of the lock family accept correct records and reject each kind of violation."""
+"""The checkers of chaos/claims.py accept correct records and reject each kind of violation."""
 
 import json
 
 import pytest
-from chaos.claims import LEASE, SUBJECTS, judge_claims, judge_coverage, read_claims
+from chaos.claims import LEASE, SUBJECTS, check_claims, check_coverage, read_claims
 from chaos.controller import Setup, subjects_of, workers_for
-from chaos.records import Done
+from chaos.records import FaultRecord
 from chaos.releases import CURRENT, Version, built_releases
 from support.released import EXPORTS
 
@@ -36,7 +36,7 @@ def claims(*holds):
 )
 def test_simultaneous_holders(holders, rules):
     found = claims(*((*holder.split(), 1, {"valid": 2}) for holder in holders))
-    assert [violation.partition(":")[0] for violation in judge_claims(found, [])] == rules
+    assert [violation.partition(":")[0] for violation in check_claims(found, [])] == rules
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def test_simultaneous_holders(holders, rules):
     ],
 )
 def test_a_claim_ends_with_its_block_or_its_lease(first, overlaps):
-    assert bool(judge_claims(claims(("lock", "a", 1, first), ("lock", "a", 3, {"valid": 5})), [])) == overlaps
+    assert bool(check_claims(claims(("lock", "a", 1, first), ("lock", "a", 3, {"valid": 5})), [])) == overlaps
 
 
 @pytest.mark.parametrize(
@@ -63,18 +63,18 @@ def test_a_claim_ends_with_its_block_or_its_lease(first, overlaps):
 )
 def test_only_a_recent_empty_restart_excuses_an_overlap(kind, at, excused):
     found = claims(("lock", "a", 1, {"valid": 9}), ("lock", "a", 5, {"valid": 9}))
-    assert (judge_claims(found, [Done(kind, at, at)]) == []) == excused
+    assert (check_claims(found, [FaultRecord(kind, at, at)]) == []) == excused
 
 
 def test_every_subject_must_be_held():
-    assert len(judge_coverage(claims(("lock", "a", 1, {"valid": 2})))) == len(SUBJECTS) - 1
+    assert len(check_coverage(claims(("lock", "a", 1, {"valid": 2})))) == len(SUBJECTS) - 1
 
 
 def test_a_release_must_hold_the_subjects_that_it_has():
     assert subjects_of(Version("4da7380")) == subjects_of(CURRENT) == SUBJECTS
     subjects = subjects_of(Version("6e18bed"))
     assert {subject.export for subject in subjects} == {"Lock", "Semaphore"}
-    assert len(judge_coverage(claims(("lock", "a", 1, {"valid": 2})), subjects)) == len(subjects) - 1
+    assert len(check_coverage(claims(("lock", "a", 1, {"valid": 2})), subjects)) == len(subjects) - 1
 
 
 def test_each_version_runs_on_both_event_loops():

@@ -1,4 +1,4 @@
-"""Locks with a planted fault, which the judges must catch."""
+"""Locks with a planted bug, which the checkers must detect."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any
 from aioredlock_c import Redisson
 
 
-class Lasting(Redisson):
-    """Takes its lease for longer than the server does."""
+class OverestimatesLease(Redisson):
+    """Considers its lease valid for longer than the server does."""
 
     def is_locked(self) -> bool:
         return self.remaining() > 0
@@ -18,14 +18,14 @@ class Lasting(Redisson):
         return left + 2.0 if left > 0 else 0.0
 
 
-class Early(Redisson):
-    """Lets the server have the key while its holder still believes."""
+class ReleasesEarly(Redisson):
+    """Releases its key at once, but still claims to hold the lock."""
 
     async def acquire(self, *arguments: Any, **more: Any) -> bool:
-        got = await super().acquire(*arguments, **more)
-        if got:
+        acquired = await super().acquire(*arguments, **more)
+        if acquired:
             await super().release()
-        return got
+        return acquired
 
     async def release(self) -> None:
         pass
@@ -37,15 +37,15 @@ class Early(Redisson):
         return 0.5
 
 
-class Mute(Redisson):
-    """Does not tell of a loss."""
+class HidesLoss(Redisson):
+    """Never calls `on_lost`."""
 
     def __init__(self, *arguments: Any, on_lost: object = None, **more: Any) -> None:
         super().__init__(*arguments, **more)
 
 
-class Unwatched(Redisson):
-    """Is not renewed while its loop is blocked."""
+class HasNoWatchdog(Redisson):
+    """Is not renewed while its event loop is blocked."""
 
     def __init__(self, *arguments: Any, **more: Any) -> None:
         super().__init__(*arguments, stall_limit=0, **more)
@@ -53,8 +53,8 @@ class Unwatched(Redisson):
 
 LOCKS: dict[str, type[Redisson]] = {
     "": Redisson,
-    "lasting": Lasting,
-    "early": Early,
-    "mute": Mute,
-    "unwatched": Unwatched,
+    "overestimates_lease": OverestimatesLease,
+    "releases_early": ReleasesEarly,
+    "hides_loss": HidesLoss,
+    "has_no_watchdog": HasNoWatchdog,
 }
