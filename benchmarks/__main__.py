@@ -1,4 +1,7 @@
-"""python -m benchmarks: runs the scenarios, prints the table, writes the figures as JSON."""
+"""Run the scenarios, print their tables, and write the figures as JSON.
+
+The exit status is 1 if a scenario fails to run. A missed target does not change it.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from typing import Any
 from benchmarks import table
 from benchmarks.bench import ROOT, Bench, Row, WorkerError
 from benchmarks.scenarios import ORDER
-from benchmarks.server import find_server
+from benchmarks.server import server_program
 
 RESULTS = ROOT / "build" / "benchmarks.json"
 
@@ -25,12 +28,12 @@ RESULTS = ROOT / "build" / "benchmarks.json"
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
     parser.add_argument(
-        "scenarios", nargs="*", metavar="SCENARIO", help=f"which to run; all of: {', '.join(ORDER)}"
+        "scenarios", nargs="*", metavar="SCENARIO", help=f"by default all of: {', '.join(ORDER)}"
     )
     parser.add_argument(
-        "--quick", action="store_true", help="few and short rounds: shows that all runs, proves little"
+        "--quick", action="store_true", help="one short round: tests the benchmarks, but measures little"
     )
-    parser.add_argument("--output", type=Path, default=RESULTS, help="where the JSON goes (%(default)s)")
+    parser.add_argument("--output", type=Path, default=RESULTS, help="the JSON file (%(default)s)")
     options = parser.parse_args()
     unknown = sorted(set(options.scenarios) - set(ORDER))
     if unknown:
@@ -44,11 +47,11 @@ def main() -> int:
     options.output.parent.mkdir(parents=True, exist_ok=True)
     options.output.write_text(json.dumps(results, indent=1) + "\n")
     print(f"\nfigures: {options.output}")
-    return 0
+    return int(any("error" in scenario for scenario in results["scenarios"].values()))
 
 
 def run_all(names: list[str], bench: Bench) -> dict[str, Any]:
-    """Runs and prints; gives what goes into the JSON. One that cannot be run does not stop the others."""
+    """Run and print the scenarios, and return the results for the JSON file. A failure does not stop the others."""
     rows: list[tuple[str, Row | None]] = []
     results: dict[str, Any] = {"machine": machine(), "quick": bench.quick, "scenarios": {}}
     for name in names:
@@ -70,7 +73,7 @@ def run_all(names: list[str], bench: Bench) -> dict[str, Any]:
 
 
 def record(title: str, target: str, row: Row, seconds: float) -> dict[str, Any]:
-    """A row as JSON has it."""
+    """Convert a row for the JSON file."""
     checks = [{**dataclasses.asdict(check), "met": check.met} for check in row.checks]
     figures = {name: dataclasses.asdict(value) for name, value in row.figures.items()}
     found = {"title": title, "target": target, "met": row.met, "seconds": round(seconds, 1)}
@@ -78,7 +81,7 @@ def record(title: str, target: str, row: Row, seconds: float) -> dict[str, Any]:
 
 
 def finite(value: Any) -> Any:
-    """JSON has no infinity: null stands for what never came."""
+    """Replace infinite times, which JSON cannot represent, by null."""
     if isinstance(value, dict):
         return {key: finite(inner) for key, inner in value.items()}
     if isinstance(value, list):
@@ -87,8 +90,8 @@ def finite(value: Any) -> Any:
 
 
 def machine() -> dict[str, str]:
-    """What the figures were taken on."""
-    words = subprocess.run([find_server(), "--version"], capture_output=True, text=True).stdout.split()
+    """Describe the machine and the server."""
+    words = subprocess.run([server_program(), "--version"], capture_output=True, text=True).stdout.split()
     version = next((word[2:] for word in words if word.startswith("v=")), "")
     return {
         "python": platform.python_version(),

@@ -1,4 +1,4 @@
-"""What a scenario works with (servers, workers, options) and what it gives back (a row of checks)."""
+"""The servers, workers and options that a scenario uses, and the row of checks that it returns."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from support.servers import Server
+
 from benchmarks import server as servers
 from benchmarks.stats import Spread
 
@@ -21,7 +23,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 @dataclass(frozen=True)
 class Check:
-    """One measured figure beside its target. `judged` is False for a figure shown for comparison alone."""
+    """A measured figure and its target. `judged` is False for a figure that is shown only for comparison."""
 
     what: str
     measured: Spread
@@ -39,7 +41,7 @@ class Check:
 
 @dataclass
 class Row:
-    """What one scenario found: checks, the absolute figures behind them, and outcomes in words."""
+    """The result of a scenario: its checks, the absolute figures behind them, and a table of further results."""
 
     checks: list[Check] = field(default_factory=list)
     figures: dict[str, Spread] = field(default_factory=dict)
@@ -51,12 +53,12 @@ class Row:
 
 
 class WorkerError(RuntimeError):
-    """A worker ended without a result; the text says what it wrote to stderr."""
+    """A worker has exited without a result. The message has its stderr."""
 
 
 @dataclass(frozen=True)
 class Placement:
-    """Which cores the client and the server run on; empty sets where the system cannot pin."""
+    """The cores of the client and of the server. An empty set means that the process is not pinned."""
 
     name: str
     client: frozenset[int]
@@ -65,17 +67,17 @@ class Placement:
 
 @dataclass(frozen=True)
 class Bench:
-    """The run: its options, and how a scenario starts what it needs."""
+    """The options of a run, and the methods with which a scenario starts servers and workers."""
 
     quick: bool = False
 
     def rounds(self, full: int) -> int:
-        """How many rounds to do: all of them, or as few as still give a median."""
-        return 3 if self.quick else full
+        """Return the number of rounds, which is `full` except in a quick run."""
+        return 1 if self.quick else full
 
     @functools.cached_property
     def placements(self) -> dict[str, Placement]:
-        """`two`: a core for each side; `one`: the same core for both; `free`: wherever the system likes."""
+        """`two` gives each side its own core, `one` gives both the same core, and `free` pins neither."""
         cpus = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
         none: frozenset[int] = frozenset()
         one = frozenset(cpus[:1])
@@ -86,9 +88,9 @@ class Bench:
         }
 
     @contextlib.contextmanager
-    def server(self, placement: str = "two") -> Iterator[servers.Server]:
-        """A private server, empty, on its core."""
-        with servers.running(self.placements[placement].server) as server:
+    def server(self, placement: str = "two") -> Iterator[Server]:
+        """Run an empty private server during the block."""
+        with servers.running(cpus=self.placements[placement].server) as server:
             yield server
 
     def worker(
@@ -100,7 +102,7 @@ class Bench:
         env: dict[str, str] | None = None,
         **arguments: Any,
     ) -> Any:
-        """Calls `module:function` of this package in a fresh process on the client's core."""
+        """Call `module:function` of this package in a new process on the client's core, and return its result."""
         with servers.pinned(self.placements[placement].client):
             process = subprocess.Popen(
                 [sys.executable, "-m", "benchmarks.worker", function],

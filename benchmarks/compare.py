@@ -1,7 +1,7 @@
-"""`python -m benchmarks.compare CLONE`: this clone beside another one that is built, in one interleaved run.
+"""`python -m benchmarks.compare CLONE` compares this clone with another built clone, in interleaved rounds.
 
-Both run on this clone's interpreter and client libraries. Prints the ratio of what each thing takes here to what it
-takes there, as the median of the rounds with its quartiles: below 1 this clone is better.
+Both use this clone's interpreter and client libraries. It prints each cost here as a ratio to the cost there, with the
+median and the quartiles of the rounds. Below 1, this clone is better.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from benchmarks.bench import ROOT, Bench
 from benchmarks.stats import Spread, ratios
 from benchmarks.table import spread
 
-SECONDS = 120.0  # in which no more rounds begin
+SECONDS = 120.0  # no round begins later than this
 LOCKS = 2000  # held at once, to measure their memory
 
 CROWDS: dict[str, dict[str, Any]] = {
@@ -31,18 +31,18 @@ CROWDS: dict[str, dict[str, Any]] = {
 
 
 def one_round(bench: Bench, number: int) -> dict[str, float]:
-    """What each thing takes with the build that the environment names."""
+    """Measure each cost with the build that the environment names."""
     found = {}
     with bench.server() as server:
         arms = {name: {"kind": "ours", **crowd} for name, crowd in CROWDS.items()}
         for name, results in bench.worker("crowd:rounds", url=server.url, rounds=1, arms=arms).items():
             found[name] = results[0]["wall"]
-            found[f"{name}: CPU"] = results[0]["cpu"]  # which other processes disturb less
-        if number < 2:  # it hardly varies
+            found[f"{name}: CPU"] = results[0]["cpu"]  # other processes disturb this less
+        if number < 2:  # memory use hardly varies
             grown = bench.worker("memory:held", env={"PYTHONMALLOC": "malloc"}, url=server.url, count=LOCKS)
             found["memory of a held lock"] = grown["bytes"] / LOCKS
     with bench.server("free") as server:
-        # Without pauses for pollers, and holds that are short: more hand-overs a second.
+        # Short holds and no gaps for polling clients give more hand-overs per second.
         one = {"kind": "ours", "tasks": 1, "seconds": 2.0, "hold": 0.002, "pause": 0.002, "key": "handed"}
         with contest.contenders(server.url, [{**one, "yield_to_pollers": False}] * 4) as group:
             contest.begin(group)

@@ -1,4 +1,4 @@
-"""Several processes that contend for the same keys, and the judge over their logs."""
+"""Start processes that contend for the same keys, and evaluate their logs."""
 
 from __future__ import annotations
 
@@ -15,12 +15,14 @@ from benchmarks.bench import ROOT, WorkerError
 
 HOLD, PAUSE = 0.03, 0.06  # seconds
 
-Log = list[tuple[float, float, float, str]]  # of each hold: entered, left, when it was asked for, the key
+Log = list[
+    tuple[float, float, float, str]
+]  # when a block began and ended, when its acquire began, and the key
 
 
 @dataclass
 class Contender:
-    """One process of traffic and, at its end, its log."""
+    """A process that runs traffic.py. `log` is set once it has finished."""
 
     kind: str
     process: subprocess.Popen[str]
@@ -39,11 +41,11 @@ class Contender:
         return self.process.stdout
 
     def expect(self, word: str) -> str:
-        """The rest of the next line, which must begin with `word`; WorkerError where it does not."""
+        """Read a line that begins with `word`, and return the rest. Raise WorkerError for any other line."""
         line = self.output.readline()
         if not line.startswith(word):
             self._last = line
-            raise WorkerError(f"{self.kind}: {line or self._complaint()}")
+            raise WorkerError(f"{self.kind}: {line or self._kill_and_read_stderr()}")
         return line[len(word) :].strip()
 
     def begin(self, start: float) -> None:
@@ -51,7 +53,7 @@ class Contender:
         self.input.flush()
 
     def finish(self, timeout: float) -> None:
-        """Waits for the end and takes the log."""
+        """Wait for the process to exit, and read its log."""
         out, err = self.process.communicate(timeout=timeout)
         if self.process.returncode:
             raise WorkerError(f"{self.kind}: {err.strip()[-2000:]}")
@@ -59,14 +61,14 @@ class Contender:
         self.log = [(entered, left, asked, key) for entered, left, asked, key in result["log"]]
         self.gave_up = result["gave_up"]
 
-    def _complaint(self) -> str:
+    def _kill_and_read_stderr(self) -> str:
         self.process.kill()
         return self.process.communicate()[1].strip()[-2000:]
 
 
 @contextlib.contextmanager
 def contenders(url: str, wanted: list[dict[str, Any]]) -> Iterator[list[Contender]]:
-    """Starts a process for each entry (arguments of `traffic.contend`); all are ready, none has begun."""
+    """Start a process for each set of arguments of `traffic.contend`, and wait until all are ready to begin."""
     started: list[Contender] = []
     try:
         for arguments in wanted:
@@ -93,7 +95,7 @@ def contenders(url: str, wanted: list[dict[str, Any]]) -> Iterator[list[Contende
 
 
 def begin(group: list[Contender]) -> float:
-    """Lets all begin at one moment a little ahead; gives that moment."""
+    """Tell all processes to begin at the same time, shortly from now, and return that time."""
     start = time.monotonic() + 0.3
     for contender in group:
         contender.begin(start)
@@ -101,7 +103,7 @@ def begin(group: list[Contender]) -> float:
 
 
 def finish(group: list[Contender], timeout: float) -> None:
-    """Waits until all have ended."""
+    """Wait until all processes have exited."""
     end = time.monotonic() + timeout
     for contender in group:
         contender.finish(max(0.1, end - time.monotonic()))
@@ -112,7 +114,7 @@ def merged(group: list[Contender]) -> Log:
 
 
 def successions(group: list[Contender]) -> Iterator[tuple[float, float, float]]:
-    """For each hold after another one of its key: when that one ended, when this began and was asked for."""
+    """For consecutive holds of a key, yield the end of the first, and the start of the second and of its acquire."""
     ends: dict[str, float] = {}
     for entered, left, asked, key in merged(group):
         if key in ends:
@@ -121,12 +123,12 @@ def successions(group: list[Contender]) -> Iterator[tuple[float, float, float]]:
 
 
 def overlaps(group: list[Contender]) -> int:
-    """How many holds began before the one before them had ended."""
+    """Count the holds that began before the previous one had ended."""
     return sum(entered < ended for ended, entered, _ in successions(group))
 
 
 def share_held(group: list[Contender], start: float, seconds: float) -> float:
-    """The part of the time from `start` for `seconds` in which somebody held the lock."""
+    """Return the fraction of the `seconds` after `start` in which the lock was held."""
     end = start + seconds
     return (
         sum(max(0.0, min(left, end) - max(entered, start)) for entered, left, _, _ in merged(group)) / seconds
@@ -134,11 +136,11 @@ def share_held(group: list[Contender], start: float, seconds: float) -> float:
 
 
 def gaps(group: list[Contender]) -> list[float]:
-    """Seconds from the end of each hold to the next one, where somebody waited by then."""
+    """Return the seconds between consecutive holds, for those where the next holder was already waiting."""
     return [entered - ended for ended, entered, asked in successions(group) if asked < ended]
 
 
 def fairness(group: list[Contender]) -> float:
-    """Jain's index of how often each process held the lock: 1 where all did equally often."""
+    """Return Jain's index of the number of holds per process. It is 1 if all have the same number."""
     counts = [len(member.log) for member in group]
     return sum(counts) ** 2 / (len(counts) * sum(count**2 for count in counts))

@@ -1,4 +1,4 @@
-"""Worker: many tasks of one process, each with its own key or all on one, in one of the locks compared."""
+"""Worker: many tasks of one process use one kind of lock, each with its own key or all with the same."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from benchmarks import locks
 
 
 async def job(make: locks.Make, tasks: int, each: int, key: str, shared: bool) -> dict[str, float]:
-    """Wall and CPU seconds until all tasks have had their lock `each` times, and how often one had not."""
+    """Let each task acquire its lock `each` times. Return the elapsed and CPU seconds, and the number of failures."""
     failed = 0
 
     async def user(name: str) -> None:
@@ -48,7 +48,7 @@ def once(
     jobs: int = 1,
     **arguments: Any,
 ) -> dict[str, Any]:
-    """One round of one lock: wall and CPU seconds for each acquisition (median of the jobs), and failures."""
+    """Run one round of one lock. Return the median job's seconds per acquisition, and the failures of all jobs."""
     done = asyncio.run(_jobs(kind, url, tasks, each, shared, jobs, arguments))
     middle = sorted(done, key=lambda result: result["wall"])[len(done) // 2]
     return {
@@ -59,7 +59,7 @@ def once(
 
 
 def rounds(url: str, rounds: int, arms: dict[str, dict[str, Any]]) -> dict[str, list[dict[str, Any]]]:
-    """Every arm (arguments of `once`) in every round, in turn, forwards and backwards."""
+    """Call `once` with each set of arguments in `arms`, in every round. The order alternates between rounds."""
     results: dict[str, list[dict[str, Any]]] = {name: [] for name in arms}
     for i in range(rounds):
         for name in list(arms) if i % 2 else reversed(arms):

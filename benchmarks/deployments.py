@@ -9,11 +9,16 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from benchmarks.server import START_SECONDS, free_port, running
+from support.servers import START_TIMEOUT, free_port
+
+from benchmarks.server import running
 
 SERVICE = "bench"  # the sentinel's name for the primary
 SLOTS = 16384
-MAX_CLUSTER_PORT = 55535  # a node also listens 10,000 above its port
+
+
+class UnavailableError(Exception):
+    """This machine cannot run the deployment."""
 
 
 @contextlib.contextmanager
@@ -24,39 +29,41 @@ def single() -> Iterator[str]:
 
 @contextlib.contextmanager
 def tls() -> Iterator[str]:
-    """Needs the `openssl` program, and a server that was built with TLS."""
-    with tempfile.TemporaryDirectory(prefix="bench-tls-") as folder:
+    """Raises UnavailableError without the `openssl` program, or if the server was built without TLS."""
+    with tempfile.TemporaryDirectory(prefix="bench-tls-") as folder, contextlib.ExitStack() as stack:
         certificate, key, port = Path(folder, "certificate.pem"), Path(folder, "key.pem"), free_port()
         request = (
             "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=bench -addext subjectAltName=IP:127.0.0.1"
         )
-        subprocess.run(
-            [*request.split(), "-out", certificate, "-keyout", key], capture_output=True, check=True
-        )
-        config = f'tls-port {port}\ntls-cert-file "{certificate}"\ntls-key-file "{key}"\ntls-auth-clients no'
-        with running(config=config):
-            yield f"rediss://127.0.0.1:{port}/0?ssl_ca_certs={certificate}"
+        files = "--tls-cert-file", str(certificate), "--tls-key-file", str(key)
+        try:
+            subprocess.run(
+                [*request.split(), "-out", certificate, "-keyout", key], capture_output=True, check=True
+            )
+            stack.enter_context(running("--tls-port", str(port), "--tls-auth-clients", "no", *files))
+        except (OSError, RuntimeError, subprocess.SubprocessError) as error:
+            raise UnavailableError(str(error).strip().splitlines()[-1]) from error
+        yield f"rediss://127.0.0.1:{port}/0?ssl_ca_certs={certificate}"
 
 
 @contextlib.contextmanager
 def sentinel() -> Iterator[str]:
     """One primary and one sentinel. The URL is the sentinel's."""
     with running() as primary:
-        config = f"sentinel monitor {SERVICE} {primary.host} {primary.port} 1"
-        with running(config=config, sentinel=True) as server:
+        config = f"sentinel monitor {SERVICE} {primary.host} {primary.port} 1\n"
+        with running("--sentinel", config=config) as server:
             yield server.url
 
 
 @contextlib.contextmanager
 def cluster() -> Iterator[str]:
     """One node with all slots."""
-    port = next(port for port in iter(free_port, None) if port <= MAX_CLUSTER_PORT)
-    with running(config="cluster-enabled yes\ncluster-announce-ip 127.0.0.1", port=port) as node:
-        node.command("CLUSTER", "ADDSLOTS", *map(str, range(SLOTS)))
-        end = time.monotonic() + START_SECONDS
-        while "cluster_state:ok" not in node.command("CLUSTER", "INFO"):
+    with running("--cluster-enabled", "yes", "--cluster-announce-ip", "127.0.0.1") as node:
+        node.admin().cluster("ADDSLOTS", *range(SLOTS))
+        end = time.monotonic() + START_TIMEOUT
+        while node.admin().cluster("INFO")["cluster_state"] != "ok":
             if time.monotonic() > end:
-                raise RuntimeError(f"the cluster was not ready within {START_SECONDS:g} s")
+                raise RuntimeError(f"the cluster was not ready within {START_TIMEOUT:g} s")
             time.sleep(0.05)
         yield node.url
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -48,8 +47,7 @@ def _totals(build: Path, pairs: int) -> dict[str, int]:
             capture_output=True,
             check=True,
         )
-        (received,) = re.findall(r"total_net_input_bytes:(\d+)", server.command("INFO", "stats"))
-        totals = {"bytes sent": int(received)}
+        totals = {"bytes sent": int(server.admin().info("stats")["total_net_input_bytes"])}
         if profile.exists():
             totals["instructions"] = _extension_instructions(profile)
         return totals

@@ -63,7 +63,9 @@ def main() -> None:
         for number in range(LOCKS):
             locks.enter_context(Lock(client, f"job:{number}"))
         scripts = "-@scripting" if options.no_scripts else "+@scripting"
-        server.command("ACL", "SETUSER", "operator", "on", ">benchmark", "~*", "+@all", scripts)
+        client.acl_setuser(
+            "operator", enabled=True, passwords="+benchmark", keys="*", categories=["+@all", scripts]
+        )
         url = f"redis://operator:benchmark@{server.host}:{server.port}"
         scan, who = [], []
         for _ in range(options.rounds):

@@ -1,4 +1,4 @@
-"""The locks that are compared, each opened the way its own documentation says, all on the same keys."""
+"""The locks that are compared. Each is used as its documentation recommends, and all use the same keys."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from typing import Any
 
 EX = 10  # seconds; the TTL of every lock here, unless a scenario passes `ex`
 
-Make = Callable[[str], Any]  # key -> an asynchronous context manager, one for each use
+Make = Callable[[str], Any]  # creates the lock for a key, as an async context manager
 
 
 @contextlib.asynccontextmanager
 async def opened(
     kind: str, url: str, warm: int = 1, replicas: int | None = None, **arguments: Any
 ) -> AsyncIterator[Make]:
-    """A maker of locks of `kind` for the time of the block, its connections (`warm` of them) open already.
+    """Yield a function that creates locks of `kind`. Their client already has `warm` open connections.
 
-    Kinds: `ours`, a Redisson; `our Lock`; `redis-py`, its asyncio Lock; `aioredlock-py`, its commands on its schedule;
-    `python-redis-lock`, which blocks its loop:
-    for a process of one task. `arguments` are for `ours`. With `replicas`, the client's locks are protected.
+    The kinds are "ours" (Redisson), "our Lock", "redis-py" (its asyncio Lock), "aioredlock-py", and
+    "python-redis-lock", which blocks the loop and so suits only a process with one task. `arguments` are options of
+    Redisson. With `replicas`, the client's locks are protected.
     """
     from redis.asyncio import Redis
 
@@ -43,7 +43,7 @@ async def opened(
 
 
 class Blocking:
-    """A lock of a library that knows no event loop."""
+    """Adapts a synchronous lock to `async with`."""
 
     def __init__(self, lock: Any) -> None:
         self._lock = lock
@@ -72,6 +72,6 @@ def _maker(kind: str, client: Any, url: str, arguments: dict[str, Any]) -> Make:
 
         blocking = redis.Redis.from_url(url)
         return lambda key: Blocking(importlib.import_module("redis_lock").Lock(blocking, key, expire=EX))
-    from benchmarks.standin import StandIn
+    from benchmarks.aioredlock_py import AioredlockPy
 
-    return lambda key: StandIn(client, key=key, ex=EX)
+    return lambda key: AioredlockPy(client, key=key, ex=EX)

@@ -27,7 +27,7 @@ class _Mallinfo(ctypes.Structure):
 
 
 def malloced() -> int:
-    """Bytes that glibc's malloc has given out; 0 where it is another malloc."""
+    """Return the bytes that glibc's malloc has allocated, or 0 with another malloc."""
     gc.collect()
     try:
         mallinfo2 = ctypes.CDLL(None).mallinfo2
@@ -39,9 +39,9 @@ def malloced() -> int:
 
 
 async def held(url: str, count: int) -> dict[str, int]:
-    """Bytes by which the process grows when it holds `count` locks, each renewed at least once.
+    """Return the bytes by which the process grows when it holds `count` locks, each renewed at least once.
 
-    It must run with PYTHONMALLOC=malloc: else malloc does not see small objects.
+    This needs PYTHONMALLOC=malloc, because Python otherwise allocates small objects itself.
     """
     from redis.asyncio import Redis
 

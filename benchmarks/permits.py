@@ -82,7 +82,10 @@ async def take(semaphore: AnySemaphore, blocking: bool = True) -> Permit:
 
 
 class CountingProxy:
-    """Counts commands, and round trips: writes that follow a reply on their connection."""
+    """Counts commands, and round trips: writes that follow a reply on their connection.
+
+    The tests' proxy keeps every command, which `costs` would count as the memory of the waiters.
+    """
 
     def __init__(self, port: int) -> None:
         self.port, self.commands, self.round_trips = port, 0, 0

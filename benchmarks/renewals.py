@@ -1,4 +1,4 @@
-"""Workers that hold many leases: what their renewal costs, and how long a TRY waits behind it."""
+"""Workers that hold many leases. They measure the cost of renewals, and how much renewals delay an acquire."""
 
 from __future__ import annotations
 
@@ -6,14 +6,13 @@ import asyncio
 import time
 from typing import Any
 
-from benchmarks.server import Server
 from benchmarks.stats import Spread
 
-EX = 3  # seconds: a renewal of each lease about every second
+EX = 3  # seconds, so each lease is renewed about once per second
 
 
 async def _hold(client: Any, count: int) -> list[Any]:
-    """Takes `count` locks, a few hundred at a time, as fast as the server gives them."""
+    """Acquire `count` locks, 500 at a time."""
     from aioredlock_c import Redisson
 
     kept = [Redisson(client, key=f"renewed{i}", ex=EX) for i in range(count)]
@@ -23,30 +22,34 @@ async def _hold(client: Any, count: int) -> list[Any]:
     return kept
 
 
-async def _let_go(client: Any, kept: list[Any]) -> None:
+async def _release_all(client: Any, kept: list[Any]) -> None:
     for i in range(0, len(kept), 500):
         await asyncio.gather(*(lock.release() for lock in kept[i : i + 500]))
     await client.aclose()
 
 
+async def _script_calls(client: Any) -> int:
+    """Return how often the server has executed EVALSHA."""
+    return int((await client.info("commandstats")).get("cmdstat_evalsha", {}).get("calls", 0))
+
+
 async def cost(url: str, count: int, seconds: float) -> dict[str, float]:
-    """Holds, and does nothing else: CPU seconds, renewals executed by the server, locks lost."""
+    """Only hold the locks. Return the CPU seconds, the renewals that the server executed, and the locks lost."""
     from redis.asyncio import Redis
 
     client: Any = Redis.from_url(url)
-    server = Server(int(url.rpartition(":")[2].partition("/")[0]), 0)
     kept = await _hold(client, count)
     await asyncio.sleep(1)
-    calls, cpu = server.calls("evalsha"), time.process_time()
+    calls, cpu = await _script_calls(client), time.process_time()
     await asyncio.sleep(seconds)
-    cpu, calls = time.process_time() - cpu, server.calls("evalsha") - calls
+    cpu, calls = time.process_time() - cpu, await _script_calls(client) - calls
     lost = sum(not lock.is_locked() for lock in kept)
-    await _let_go(client, kept)
+    await _release_all(client, kept)
     return {"cpu": cpu, "renewals": calls, "lost": lost}
 
 
 async def _probe(client: Any, seconds: float) -> list[float]:
-    """Milliseconds that each acquire of a free key took, one every few milliseconds."""
+    """Acquire a free key every few milliseconds, and return the milliseconds that each acquire took."""
     from aioredlock_c import Redisson
 
     took = []
@@ -62,24 +65,14 @@ async def _probe(client: Any, seconds: float) -> list[float]:
     return took
 
 
-async def behind(url: str, count: int, seconds: float) -> dict[str, float]:
-    """The longest and the median TRY in ms: while nothing else is held, and while `count` leases are."""
+async def acquire_latency(url: str, count: int, seconds: float) -> dict[str, float]:
+    """Return the median and the longest acquire in ms while `count` locks are held, and the median without them."""
     from redis.asyncio import Redis
 
     client: Any = Redis.from_url(url)
-    server = Server(int(url.rpartition(":")[2].partition("/")[0]), 0)
     alone = await _probe(client, seconds)
     kept = await _hold(client, count)
     await asyncio.sleep(0.5)
-    calls = server.calls("evalsha")
-    beside = await _probe(client, seconds)
-    renewals = server.calls("evalsha") - calls - len(beside)
-    await _let_go(client, kept)
-    return {
-        "alone_max": max(alone),
-        "alone": Spread.of(alone).median,
-        "max": max(beside),
-        "median": Spread.of(beside).median,
-        "renewals": renewals,
-        "probes": len(beside),
-    }
+    loaded = await _probe(client, seconds)
+    await _release_all(client, kept)
+    return {"alone": Spread.of(alone).median, "max": max(loaded), "median": Spread.of(loaded).median}

@@ -1,4 +1,4 @@
-"""Medians with their spread: a single figure of a shared machine says little."""
+"""Medians with their spread, because single measurements on a shared machine vary widely."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Spread:
-    """A sample in three figures: the median and the quartiles around it."""
+    """The median and the quartiles of a sample."""
 
     median: float
     low: float
@@ -18,7 +18,7 @@ class Spread:
 
     @classmethod
     def of(cls, values: Iterable[float]) -> Spread:
-        """Sums up at least one value."""
+        """Summarize a sample of at least one value."""
         sample = sorted(values)
         if len(sample) < 2:
             return cls(sample[0], sample[0], sample[0], 1)
@@ -27,5 +27,5 @@ class Spread:
 
 
 def ratios(ours: Sequence[float], theirs: Sequence[float]) -> Spread:
-    """The ratio of each round, so that a machine that drifts between rounds moves both sides alike."""
+    """Summarize the ratios within each round, which cancels changes in the machine's speed between rounds."""
     return Spread.of(a / b for a, b in zip(ours, theirs, strict=True))

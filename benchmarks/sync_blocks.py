@@ -23,7 +23,7 @@ from benchmarks.deployments import SERVICE
 
 TIMEOUT = 10  # seconds
 POLL_INTERVAL = 0.001  # seconds; redis-py's default of 0.1 would make contention a measure of its sleeps
-MIN_BLOCKS = 4  # per round; a block beside busy threads can take longer than a round
+MIN_BLOCKS = 4  # per round; with busy threads, a block can take longer than a round
 
 Client = redis.Redis | redis.RedisCluster
 Block = Callable[[str], None]  # acquires and releases the lock of this name
@@ -82,7 +82,7 @@ def _together(block: Block, seconds: float, threads: int, keys: int) -> Cost:
         return meter.cost(sum(counts), time.perf_counter() - began)
 
 
-def _beside_busy(block: Block, seconds: float, threads: int) -> Cost:
+def _with_busy_threads(block: Block, seconds: float, threads: int) -> Cost:
     running = True
 
     def compute() -> None:
@@ -123,8 +123,8 @@ LOADS: dict[str, Callable[[Block, float], Cost]] = {
     "own8": functools.partial(_together, threads=8, keys=8),
     "own32": functools.partial(_together, threads=32, keys=32),
     "shared8": functools.partial(_together, threads=8, keys=1),
-    "busy1": functools.partial(_beside_busy, threads=1),
-    "busy3": functools.partial(_beside_busy, threads=3),
+    "busy1": functools.partial(_with_busy_threads, threads=1),
+    "busy3": functools.partial(_with_busy_threads, threads=3),
     "first": _first,
 }
 
@@ -155,7 +155,7 @@ def _ours(lock: str, client: Client) -> Block:
     }[lock]
 
 
-def _theirs(lock: str, client: Client) -> Block:
+def _redis_py(lock: str, client: Client) -> Block:
     if lock == "renewed":
         return _block(lambda key: RedisPyLock(client, key))
     if lock == "polling":
@@ -179,7 +179,7 @@ def measure(
 ) -> dict[str, list[Cost]]:
     """Return the cost of a block in each round of `seconds`, by library."""
     client = _client(deployment, url)
-    blocks = {"ours": _ours(lock, client), "redis-py": _theirs(lock, client)}
+    blocks = {"ours": _ours(lock, client), "redis-py": _redis_py(lock, client)}
     costs: dict[str, list[Cost]] = {library: [] for library in blocks}
     for number in range(rounds + 1):
         for library in sorted(blocks, reverse=number % 2 == 1):  # neither is always first

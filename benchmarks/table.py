@@ -9,7 +9,7 @@ from benchmarks.stats import Spread
 
 
 def number(value: float) -> str:
-    """Three significant figures, without an exponent."""
+    """Format a number with three significant figures and no exponent."""
     if value == int(value) and abs(value) < 1e6:
         return f"{value:,.0f}"
     digits = 2 if abs(value) < 10 else 1 if abs(value) < 100 else 0
@@ -17,7 +17,7 @@ def number(value: float) -> str:
 
 
 def spread(value: Spread, unit: str = "") -> str:
-    """The median, and the quartiles where there are any."""
+    """Format the median, and the quartiles if there is more than one value."""
     unit = f" {unit}" if unit else ""
     if value.count == 1:
         return number(value.median) + unit
@@ -31,7 +31,7 @@ def verdict(check: Check) -> str:
 
 
 def lines(title: str, target: str, row: Row, seconds: float) -> Iterator[str]:
-    """One scenario: its checks, what is behind them, remarks."""
+    """Yield the lines for one scenario: its checks, its figures and its table."""
     yield f"{title}  ({seconds:.0f} s)"
     yield f"  target: {target}"
     for check in row.checks:
@@ -49,7 +49,7 @@ def lines(title: str, target: str, row: Row, seconds: float) -> Iterator[str]:
 
 
 def summary(rows: Iterable[tuple[str, Row | None]]) -> Iterator[str]:
-    """One line for each scenario of the run."""
+    """Yield one line for each scenario."""
     yield "scenario"
     for title, row in rows:
         state = "failed to run" if row is None else "met" if row.met else "NOT MET"

@@ -1,11 +1,11 @@
-"""Draws who holds a lock and who waits for it during one second, a lane for each process, as SVG."""
+"""Draw one second of contention as SVG, with a lane for each process that shows when it holds or waits."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
 
-SECOND = 600  # of the picture's units
+SECOND = 600  # the width of one second
 LEFT, LANE, HEAD = 130, 18, 40
 
 Span = tuple[float, float, float]  # seconds in the picture: entered, left, asked
@@ -13,13 +13,13 @@ Lanes = list[list[Span]]
 
 
 def cut(log: Iterable[tuple[float, float, float, str]], start: float) -> list[Span]:
-    """What of these holds falls into the second after `start`."""
+    """Return the holds that overlap the second after `start`, with times relative to `start`."""
     moved = [(entered - start, left - start, asked - start) for entered, left, asked, _ in log]
     return [span for span in moved if span[1] > 0 and span[2] < 1]
 
 
 def draw(shown: dict[str, Lanes], target: Path) -> None:
-    """Writes the picture: the lanes of each library under its name."""
+    """Write the picture, with the lanes of each library under its name."""
     height = 24 + sum(HEAD + LANE * len(lanes) for lanes in shown.values()) + 20
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {LEFT + SECOND + 20} {height}" '

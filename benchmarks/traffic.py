@@ -1,12 +1,7 @@
-"""A process that contends for a key: `python -m benchmarks.traffic`.
+"""A process whose tasks contend for a lock. contest.py starts it as `python -m benchmarks.traffic`.
 
-The first line of stdin holds its arguments as JSON. Its tasks take the lock, hold it for `hold` seconds,
-leave, and pause for `pause` seconds. When it is ready it prints `ready`; the next line of stdin is the
-moment to start, on the clock that all processes of the machine share (CLOCK_MONOTONIC). It ends `seconds`
-later or on SIGTERM, and prints its log as JSON: each hold as [entered, left, asked, key], the lock being
-held between the first two, and how many tries came to nothing. With `announce` it prints `held <moment>` when it
-first holds the lock. `jitter` is the fraction by which holds and pauses vary. With several `keys` the same traffic
-runs on each, which gives more samples. Other arguments are for the lock (benchmarks.locks).
+The first line of stdin has the arguments of `contend` as JSON. The process prints `ready`, and reads its start time on
+CLOCK_MONOTONIC, which all processes share. It stops `seconds` later or on SIGTERM, and prints its log as JSON.
 """
 
 from __future__ import annotations
@@ -35,7 +30,17 @@ async def contend(
     keys: int = 1,
     **arguments: Any,
 ) -> dict[str, Any]:
-    """Runs the traffic; gives the log."""
+    """Let each task hold the lock for `hold` seconds and then sleep for `pause` seconds, again and again.
+
+    Args:
+        announce: Print `held <time>` at the first acquisition.
+        jitter: The fraction by which `hold` and `pause` vary.
+        keys: Run the same load on this many keys, to get more samples.
+        arguments: Options of `locks.opened`.
+
+    Returns:
+        The holds, as in `contest.Log`, and the number of acquires that failed.
+    """
     log: list[tuple[float, float, float, str]] = []
     gave_up = 0
     over = asyncio.Event()

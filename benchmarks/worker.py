@@ -1,4 +1,4 @@
-"""A process that calls one function: arguments as JSON on stdin, the result as JSON on stdout's last line."""
+"""A process that calls one function. It reads the arguments from stdin and prints the result last, both as JSON."""
 
 from __future__ import annotations
 

@@ -1,19 +1,16 @@
-"""The floors: the least that a pair (TRY, then LEAVE) can cost, once in blocking C and once on the loop.
+"""The lower bound for the time of an acquire and a release, measured with a blocking loop in C.
 
-They send what the product sends, byte for byte but for the token, which stays the same from pair to pair.
+The loop sends the same bytes as the package, except that the token never changes.
 """
 
 from __future__ import annotations
 
-import hashlib
 from dataclasses import dataclass
-
-from benchmarks.server import inline_bytes
 
 
 @dataclass(frozen=True)
 class Pair:
-    """The two commands of a pair, in the words of the product."""
+    """The arguments of the package's two commands, SET and the script's LEAVE."""
 
     key: str
     script: str
@@ -23,17 +20,7 @@ class Pair:
 
     @classmethod
     def of_product(cls, key: str) -> Pair:
-        """With the product's own script."""
+        """Create a pair that uses the package's own script."""
         from aioredlock_c import _core
 
         return cls(f"redisson:{key}", _core._scripts()["QUEUE"][0])
-
-    def take_bytes(self) -> bytes:
-        return inline_bytes(["SET", self.key, self.token, "NX", "PX", str(self.ttl_ms)])
-
-    def give_bytes(self) -> bytes:
-        digest = hashlib.sha1(self.script.encode()).hexdigest()
-        keys = [self.key, f"{self.key}:arl-queue"]
-        return inline_bytes(
-            ["EVALSHA", digest, "2", *keys, "LEAVE", self.token, self.channel, str(self.ttl_ms)]
-        )

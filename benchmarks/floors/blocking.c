@@ -1,4 +1,4 @@
-/* The floor below every loop: pairs over blocking hiredis, one after another or DEPTH keys at a time.
+/* Acquire and release with blocking hiredis, which no event loop can beat: one key, or DEPTH keys at a time.
  *
  * blocking PORT KEY TOKEN CHANNEL TTL_MS SCRIPT PAIRS DEPTH
  * sends `SET KEY TOKEN NX PX TTL_MS`, awaits OK, sends `EVALSHA .. 2 KEY KEY:arl-queue LEAVE TOKEN CHANNEL TTL_MS` for
@@ -19,7 +19,7 @@ static long long now(clockid_t clock)
     return at.tv_sec * 1000000000LL + at.tv_nsec;
 }
 
-/* The reply to `words`: the status or number must be what is wanted. */
+/* Read the reply to the command `words`, and exit unless it is the expected status or number. */
 static void check(redisContext *server, const char **words, long long number)
 {
     void *got = NULL;
@@ -39,13 +39,13 @@ struct name {
     char key[256], queue[256];
 };
 
-/* The same command for each of the keys, in one write; the key's place among its words is `place`. */
+/* Send the same command for each key, in one write. `place` is the index of the key among the arguments. */
 static void call(redisContext *server, int count, const char **words, int place, const struct name *names,
                  long depth, long long number)
 {
     for (long i = 0; i < depth; i++) {
         words[place] = names[i].key;
-        if (place > 1) /* of the script, whose second key is the queue */
+        if (place > 1) /* the script's second key is the queue */
             words[place + 1] = names[i].queue;
         redisAppendCommandArgv(server, count, words, NULL);
     }

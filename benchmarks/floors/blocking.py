@@ -1,4 +1,4 @@
-"""Builds and runs blocking.c with the hiredis that the extension is linked with."""
+"""Build and run blocking.c, with the same hiredis as the extension."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SOURCE = Path(__file__).with_name("blocking.c")
 
 @functools.cache
 def build() -> str:
-    """Compiles the program; gives its path. The Makefile has written where hiredis is."""
+    """Compile the program and return its path. The Makefile has written the flags for hiredis."""
     flags: dict[str, list[str]] = {}
     for line in (ROOT / "build" / "hiredis.mk").read_text().splitlines():
         name, _, words = line.partition(":=")
@@ -37,7 +37,7 @@ def build() -> str:
 
 
 def run(program: str, pair: Pair, port: int, count: int, depth: int = 1) -> tuple[float, float]:
-    """Wall and CPU seconds of `count` pairs, `depth` of them at a time."""
+    """Return the elapsed and CPU seconds of `count` pairs, of which `depth` are sent together."""
     words = [program, str(port), pair.key, pair.token, pair.channel, str(pair.ttl_ms), pair.script]
     words += [str(count), str(depth)]
     out = subprocess.run(words, check=True, capture_output=True, text=True).stdout.split()

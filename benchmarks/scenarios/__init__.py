@@ -1,4 +1,4 @@
-"""One module for each part of a run. Each has TITLE, TARGET (as text) and `run(bench) -> Row`."""
+"""One module for each part of a run. Each has a TITLE, a TARGET in words, and `run(bench) -> Row`."""
 
 ORDER = (
     "tasks",

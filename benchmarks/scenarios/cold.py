@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import subprocess
 from typing import Literal
 
 from benchmarks import deployments
@@ -48,7 +47,7 @@ def run(bench: Bench) -> Row:
         urls = {"plain": servers.enter_context(deployments.single())}
         try:
             urls["TLS"] = servers.enter_context(deployments.tls())
-        except (OSError, RuntimeError, subprocess.SubprocessError) as error:  # such as a server without TLS
+        except deployments.UnavailableError as error:
             row.checks.append(Check(f"failed to run: TLS: {error}", Spread.of([1]), 0, unit=""))
 
         idle = bench.worker(

@@ -1,4 +1,4 @@
-"""Four processes that want one key: how long is it free, although somebody waits? Draws a second of it."""
+"""Four processes contend for one key. Measure how long it is free while a process waits, and draw one second."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ DRAWN = ("redis-py's Lock", "aioredlock_c")
 
 @dataclass(frozen=True)
 class Run:
-    """One run of processes of one kind."""
+    """The processes of one run, which all use the same kind of lock."""
 
     group: list[contest.Contender]
     start: float
@@ -56,7 +56,7 @@ class Run:
 
 def run(bench: Bench) -> Row:
     row = Row()
-    seconds = 3.0 if bench.quick else SECONDS
+    seconds = 1.0 if bench.quick else SECONDS
     found: dict[str, list[dict[str, float]]] = {name: [] for name in ARMS}
     shown: dict[str, timeline.Lanes] = {}
     with bench.server("free") as server:
@@ -82,7 +82,7 @@ def run(bench: Bench) -> Row:
 
 
 def one_run(url: str, name: str, processes: int, seconds: float) -> Run:
-    """Has this number of processes contend for one key, with the locks of one arm."""
+    """Let the processes contend for one key, with the lock `ARMS[name]`."""
     wanted: list[dict[str, Any]] = [
         {**ARMS[name], "tasks": 1, "seconds": seconds, "key": f"{name}{processes}"}
     ] * processes
@@ -97,7 +97,7 @@ def values(found: dict[str, list[dict[str, float]]], name: str, what: str) -> Sp
 
 
 def compared(found: dict[str, list[dict[str, float]]], name: str, targets: dict[str, float]) -> list[Check]:
-    """What one arm reached, as a multiple of what python-redis-lock did in the same round."""
+    """Return one lock's figures as ratios to those of python-redis-lock in the same round."""
     theirs = found["python-redis-lock"]
     return [
         Check(

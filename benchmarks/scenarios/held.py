@@ -1,4 +1,4 @@
-"""Ten thousand held locks: their memory, their renewal, and what they cost who wants another one."""
+"""Ten thousand held locks: their memory, the cost of their renewal, and the delay for acquiring another lock."""
 
 from __future__ import annotations
 
@@ -12,13 +12,15 @@ HELD = 10_000
 
 
 def run(bench: Bench) -> Row:
-    seconds = 3.0 if bench.quick else 5.0
-    memory, costs, behind, lost = [], [], [], 0
+    seconds = 1.5 if bench.quick else 5.0
+    memory, costs, latencies, lost = [], [], [], 0
     for _ in range(bench.rounds(3)):
         with bench.server() as server:
             grown = bench.worker("memory:held", env={"PYTHONMALLOC": "malloc"}, url=server.url, count=HELD)
             cost = bench.worker("renewals:cost", url=server.url, count=HELD, seconds=seconds)
-            behind.append(bench.worker("renewals:behind", url=server.url, count=HELD, seconds=seconds))
+            latencies.append(
+                bench.worker("renewals:acquire_latency", url=server.url, count=HELD, seconds=seconds)
+            )
         memory.append(grown["bytes"] / HELD)
         costs.append(cost["cpu"] / cost["renewals"] * 1e6)
         lost += grown["lost"] + cost["lost"]
@@ -26,11 +28,11 @@ def run(bench: Bench) -> Row:
     row.checks = [
         Check("memory each", Spread.of(memory), 1280, unit="B"),
         Check("CPU of a renewal", Spread.of(costs), 4, unit="us"),
-        Check("longest wait for another lock", Spread.of(one["max"] for one in behind), 10, unit="ms"),
+        Check("longest wait for another lock", Spread.of(one["max"] for one in latencies), 10, unit="ms"),
         Check("locks lost", Spread.of([lost]), 0, unit=""),
     ]
     row.figures = {
-        "another lock: ms": Spread.of(one["median"] for one in behind),
-        "the same with nothing held: ms": Spread.of(one["alone"] for one in behind),
+        "another lock: ms": Spread.of(one["median"] for one in latencies),
+        "the same with nothing held: ms": Spread.of(one["alone"] for one in latencies),
     }
     return row

@@ -1,4 +1,4 @@
-"""A process of aioredlock-py joins a key that processes of ours have saturated: does it get its lock?"""
+"""Measure how long a process of aioredlock-py waits for a key that this package's processes keep busy."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ LIMIT = 60.0
 
 def run(bench: Bench) -> Row:
     row = Row()
-    lead = 3.0 if bench.quick else 10.0
-    runs = 2 if bench.quick else RUNS
+    lead = 1.0 if bench.quick else 10.0
+    runs = bench.rounds(RUNS)
     waits: dict[int, list[float]] = {1: [], 4: []}
     overlaps = 0
     with bench.server("free") as server:
@@ -40,7 +40,7 @@ def run(bench: Bench) -> Row:
 
 
 def one_run(url: str, number: int, lead: float) -> tuple[dict[int, float], int]:
-    """Both crowds at once, on keys of their own: seconds until each joiner first holds, and overlaps."""
+    """Run one and four processes concurrently, on different keys. Return each joiner's wait, and the overlaps."""
     crowds = (1, 4)
     with ExitStack() as stack:
         groups = {}
@@ -67,7 +67,7 @@ def one_run(url: str, number: int, lead: float) -> tuple[dict[int, float], int]:
 
 
 def first_hold(joiner: contest.Contender, start: float) -> float:
-    """Seconds until it holds; without limit where it ended before it did."""
+    """Return the seconds until the joiner first holds the lock, or infinity if it exits without it."""
     try:
         return float(joiner.expect("held")) - start
     except WorkerError:

@@ -1,4 +1,4 @@
-"""Half of a fleet moves to this package: does each side keep its share of a contended lock?"""
+"""Half of the processes move to this package. Measure whether each side keeps its share of a contended lock."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Holds(NamedTuple):
 
 def run(bench: Bench) -> Row:
     row = Row()
-    seconds = 3.0 if bench.quick else 12.0
+    seconds = 1.0 if bench.quick else 12.0
     for peer, ours in REPLACEMENTS.items():
         before, after = [], []
         for _ in range(bench.rounds(3)):

@@ -35,8 +35,8 @@ def run(bench: Bench) -> Row:
         for lock, options in LOCKS.items()
     }
     with bench.server() as primary, bench.server("free") as replica:
-        primary.command("CONFIG", "SET", "repl-diskless-sync", "no")
-        replica.command("REPLICAOF", primary.host, str(primary.port))
+        primary.admin().config_set("repl-diskless-sync", "no")
+        replica.admin().slaveof(primary.host, primary.port)
         found = bench.worker("crowd:rounds", timeout=300, url=primary.url, rounds=bench.rounds(11), arms=arms)
     walls = {name: [result["wall"] for result in results] for name, results in found.items()}
 

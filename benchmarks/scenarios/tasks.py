@@ -1,4 +1,4 @@
-"""Tasks of one process, in a hurry: one, 50 and 1,000 with keys of their own, and 20 that want the same key."""
+"""The throughput of one process: 1, 50 and 1,000 tasks with their own keys, and 20 tasks with the same key."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ TARGET = (
     "one <= 1.5 x blocking C; 50 keys >= 0.85 x blocking C that writes 50 at once; one key >= 300 x redis-py"
 )
 
-# How many tasks, how often each, whether they share a key; how often where the lock is redis-py's.
+# The number of tasks, the acquisitions of each, whether they share a key, and the acquisitions with redis-py's lock.
 CASES: dict[str, tuple[int, int, bool, int]] = {
     "one task": (1, 1000, False, 500),
     "50 tasks": (50, 100, False, 8),
-    "1,000 tasks": (1000, 10, False, 0),  # more than its pool has connections
+    "1,000 tasks": (1000, 10, False, 0),  # more tasks than redis-py's pool has connections
     "one key, 20 tasks": (20, 10, True, 10),
 }
 

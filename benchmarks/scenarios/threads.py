@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from dataclasses import dataclass
 
 from benchmarks import deployments
@@ -72,8 +71,8 @@ def run(bench: Bench) -> Row:
     for name, case in CASES.items():
         try:
             found = _measure(bench, case)
-        except (OSError, RuntimeError, subprocess.SubprocessError) as error:  # such as a server without TLS
-            failures.append(f"{name}: {str(error).splitlines()[-1]}")
+        except deployments.UnavailableError as error:
+            failures.append(f"{name}: {error}")
             continue
         measured = ratios(found["wall"]["ours"], found["wall"]["redis-py"])
         row.checks.append(Check(name, measured, case.target or 1, judged=case.target is not None))

@@ -1,8 +1,7 @@
-"""aioredlock-py's behaviour on the wire, for a Python or a client on which that package does not run.
+"""A copy of aioredlock-py's commands and timing, because that package does not run on current Python versions.
 
-The same commands (`SET key uuid EX ex NX`; EVALSHA of a compare-and-delete and of a compare-and-expire), on
-the same schedule: after failed try i, from 0, a pause of `mean * max(0, i - 2) + uniform(l, h)`; a renewal
-each 0.667 of `ex`. Written from that description for fair comparisons; the product does not use it.
+It acquires with `SET key uuid EX ex NX`, and releases and renews with scripts that compare the token. After failed
+attempt i, counted from 0, it sleeps for `mean * max(0, i - 2) + uniform(low, high)`. It renews after 0.667 of `ex`.
 """
 
 from __future__ import annotations
@@ -19,8 +18,8 @@ RENEW = (
 )
 
 
-class StandIn:
-    """`async with StandIn(client, key) as lock`: the lock, or None when its tries are used up."""
+class AioredlockPy:
+    """`async with` returns the lock, or None if all attempts have failed."""
 
     def __init__(
         self, redis: Any, key: str, ex: int = 20, low: float = 0.02, high: float = 0.1, tries: int = 10
@@ -30,7 +29,7 @@ class StandIn:
         self._token = str(uuid.uuid4())
         self._renewal: asyncio.Task[None] | None = None
 
-    async def __aenter__(self) -> StandIn | None:
+    async def __aenter__(self) -> AioredlockPy | None:
         mean = (self._low + self._high) / 2
         for i in range(self._tries):
             if await self._redis.set(self._key, self._token, nx=True, ex=self._ex):
@@ -50,8 +49,8 @@ class StandIn:
             await self._script(RENEW)(keys=(self._key,), args=(self._token, self._ex))
 
     def _script(self, text: str) -> Any:
-        """The client's script object; made once for each client, as aioredlock-py makes its own once."""
-        known: dict[str, Any] = self._redis.__dict__.setdefault("_stand_in_scripts", {})
+        """Return a script object. Like aioredlock-py, register each script only once for a client."""
+        known: dict[str, Any] = self._redis.__dict__.setdefault("_benchmark_scripts", {})
         if text not in known:
             known[text] = self._redis.register_script(text)
         return known[text]
