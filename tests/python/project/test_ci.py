@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 from support.programs import environment
 
+from benchmarks.scenarios import ORDER
+
 ROOT = Path(__file__).resolve().parents[3]
 RUNNER = f"'{sys.executable}' '{ROOT}/tools/run_tests.py' -p support.results -p xdist.plugin"
 MODEL_CHECKER = ROOT / "tests/failover_model/check.py"
@@ -151,6 +153,12 @@ def test_a_full_run_only_adds_stages(tmp_path):
     assert full.pop(len(default)).startswith("=== the default stages passed after")
     names, commands = zip(*(line.split("|") for line in full), strict=True)
     assert len(set(names)) == len(set(commands)) == len(full) > len(default)  # a name selects the log file
+
+
+def test_a_full_run_has_every_benchmark_scenario_once(tmp_path):
+    lines = subprocess.check_output(["bash", stubbed_ci(tmp_path), "--full"], text=True).splitlines()
+    scenarios = [name for line in lines for name in line.partition("|benchmarks ")[2].split()]
+    assert sorted(scenarios) == sorted(ORDER)
 
 
 @pytest.mark.parametrize(
