@@ -94,8 +94,8 @@ class Register:
 
     def leave(self, key: str, hold: str) -> None:
         """Record that the holder is about to release the lock."""
-        entry = self.entries[key]
-        if entry.hold == hold:
+        entry = self.entries.get(key)  # None if the first holder of the key was refused
+        if entry is not None and entry.hold == hold:
             entry.has_left = True
 
     def inside(self, time: float) -> list[dict[str, Any]]:

@@ -191,6 +191,13 @@ def test_a_write_or_an_entry_after_leaving_is_refused() -> None:
     assert register.inside(2.8) == []
 
 
+def test_the_first_holder_of_a_key_can_leave_after_it_was_refused() -> None:
+    register = Register()
+    assert entering(register, "a", 1.0, 2.0, time=2.5) == 0
+    register.leave("k", "a")
+    assert register.inside(2.6) == []
+
+
 def test_register_executes_requests() -> None:
     register = Register()
     assert answer(register, ["enter", "k", "a", "t", 1.0, 1.0, 2.0], 1.1) == 1
