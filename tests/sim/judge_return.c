@@ -83,13 +83,18 @@ void judge_return_written(struct sim *sim, struct process *process, const struct
     cleanup->unanswered = true;
 }
 
+void judge_return_timed(struct process *process, const struct message *message)
+{
+    process->output.congested |= process_now(process) - message->local_at > PROMPT_REPLY;
+}
+
 void judge_return_replied(struct sim *sim, struct process *process, const struct message *message)
 {
     const struct server_command *command = &message->command;
     const struct server_answer *answer = &message->answer;
     struct cleanup *cleanup = cleanup_of(sim, command->token);
     bool executed = answer->outcome == ARL_EXECUTED;
-    process->output.congested |= process_now(process) - message->local_at > PROMPT_REPLY;
+    judge_return_timed(process, message);
     process->output.in_barrier &= command->verb != ARL_TERM;
     if (is_release(command->verb) || !ledger_token(&sim->ledger, command->token)->granted)
         cleanup->failed |= !executed && answer->outcome != ARL_NO_SCRIPT;
