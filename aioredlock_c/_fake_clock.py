@@ -87,9 +87,8 @@ class FakeClock:
         """Return the seconds of real time for which a session has held up the clock, or None if it has caught up."""
         if not session.loop.is_running():
             return math.inf
-        since = self._tick_due_since.get(
-            session
-        )  # read before `_is_busy`, because a tick may start I/O and end
+        # Read this before `_is_busy`, because a tick may start I/O and end.
+        since = self._tick_due_since.get(session)
         if not self._is_busy(session):
             self._busy_since.pop(session, None)
         elif session not in self._busy_since:

@@ -92,9 +92,8 @@ class _CallbackService:
                     self._thread = threading.current_thread()
                 while self._has_work():
                     self._run_next()
-                    if (
-                        working is not self._working
-                    ):  # this greenlet has survived a fork, and the child has a new queue
+                    # If this greenlet has survived a fork, the child has a new queue.
+                    if working is not self._working:
                         return
                     if not self._pending:
                         _sleep(IDLE_TIMEOUT)

@@ -126,9 +126,8 @@ def _kind_of_ours(entry: KeyEntry, age: int) -> Kind:
     recent = -MAX_CLOCK_LEAD <= age <= MAX_RECENT_AGE
     evidence = sum((entry.serves_queue, named, labelled, connected, bool(entry.waiting)))
     is_our_token = evidence >= 2 or (recent and (labelled or connected))
-    if (
-        entry.ttl_ms < 0
-    ):  # a lock with such a token always expires, so this may be an application's copy of one
+    # A lock with such a token always expires, so a key without a TTL may be an application's copy of one.
+    if entry.ttl_ms < 0:
         return Kind.POSSIBLE if named or is_our_token else Kind.CUSTOM
     if is_our_token:
         return Kind.CERTAIN

@@ -70,9 +70,8 @@ def judge_server(facts: Mapping[str, str]) -> Finding:
         address = f", {facts['master_host']}:{facts.get('master_port')}" if "master_host" in facts else ""
         return Finding("server", Status.FAIL, "this is a replica", f"use the URL of its primary{address}")
     if numbers and (int(numbers[1]), int(numbers[2])) < MIN_VERSION:
-        return Finding(
-            "server", Status.FAIL, f"version {version} is not supported", "use Redis 6.2 or later, or Valkey"
-        )
+        message = f"version {version} is not supported"
+        return Finding("server", Status.FAIL, message, "use Redis 6.2 or later, or Valkey")
     if not numbers or facts.get("role") != "master":
         return Finding("server", Status.UNKNOWN, "the version or the role is not reported", ASK_THE_SERVER)
     return Finding("server", Status.OK, f"a primary, version {version}")
@@ -97,9 +96,8 @@ def judge_eviction(facts: Mapping[str, str]) -> Finding:
             return Finding("eviction", Status.WARNING, message, "free memory or raise maxmemory")
         return Finding("eviction", Status.OK, "maxmemory-policy is noeviction")
     if facts.get("maxmemory") == "0":
-        return Finding(
-            "eviction", Status.WARNING, f"{policy} can delete held locks once maxmemory is set", remedy
-        )
+        message = f"{policy} can delete held locks once maxmemory is set"
+        return Finding("eviction", Status.WARNING, message, remedy)
     return Finding("eviction", Status.FAIL, f"{policy} can delete held locks when memory is full", remedy)
 
 

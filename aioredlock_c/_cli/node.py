@@ -51,9 +51,8 @@ def redirect_in(reply: Reply) -> Redirect | None:
 
 def is_not_served(reply: Reply) -> bool:
     """Return whether the reply says that another cluster node, or none, serves the key."""
-    return redirect_in(reply) is not None or (
-        isinstance(reply, exceptions.RedisError) and "not served" in str(reply)
-    )
+    is_unassigned = isinstance(reply, exceptions.RedisError) and "not served" in str(reply)
+    return is_unassigned or redirect_in(reply) is not None
 
 
 class NodeConnection:
@@ -81,9 +80,8 @@ class NodeConnection:
         """Send commands together, connecting if necessary. Error replies are returned, not raised."""
         if not commands:
             return []
-        await self._connection.send_packed_command(
-            self._connection.pack_commands(commands), check_health=False
-        )
+        packed = self._connection.pack_commands(commands)
+        await self._connection.send_packed_command(packed, check_health=False)
         replies: list[Reply] = []
         for _ in commands:
             try:

@@ -86,9 +86,8 @@ async def _legacy_limitation(scratch: Scratch, key: bytes, replicas: int) -> Fin
     if _holds_other_data(term):
         return replace(_foreign_data(scratch, effect, key), replicas=replicas)
     if isinstance(term, RedisError) and not isinstance(term, NoPermissionError):
-        return replace(
-            scratch.problem("protection", Status.WARNING, effect, term, _ALLOW_KEYS), replicas=replicas
-        )
+        problem = scratch.problem("protection", Status.WARNING, effect, term, _ALLOW_KEYS)
+        return replace(problem, replicas=replicas)
     return None
 
 
@@ -117,9 +116,8 @@ def _error_code(reply: Reply) -> str:
 
 
 async def _read_term(scratch: Scratch, script: str, key: bytes, replicas: int) -> Reply:
-    return await scratch.node.attempt(
-        "EVAL", _WITHOUT_WRITING + _core._scripts()[script][0], 1, key, replicas
-    )
+    text, _ = _core._scripts()[script]
+    return await scratch.node.attempt("EVAL", _WITHOUT_WRITING + text, 1, key, replicas)
 
 
 def _holds_other_data(reply: Reply) -> bool:
@@ -155,16 +153,14 @@ async def _replicas_problem(scratch: Scratch, replicas: int, has_term: bool) -> 
     `has_term` is false if the TERM script has already found too few responsive replicas.
     """
     needed = f"protect_locks(redis, replicas={replicas}) is needed to cover a failover, but"
-    timeout_ms = math.ceil(
-        1000 * min(MAX_WAIT_TIMEOUT, scratch.node.socket_timeout / WAITS_PER_SOCKET_TIMEOUT)
-    )
+    timeout = min(MAX_WAIT_TIMEOUT, scratch.node.socket_timeout / WAITS_PER_SOCKET_TIMEOUT)
+    timeout_ms = math.ceil(1000 * timeout)
     write = "EVAL", _WRITE_AND_GET_TIME, 1, scratch.key
     for _ in range(WAIT_SAMPLES):
         replies = await scratch.node.attempt_all([write, ("WAIT", replicas, timeout_ms), write])
         if error := next((each for each in replies if isinstance(each, RedisError)), None):
-            return scratch.problem(
-                "protection", Status.WARNING, f"{needed} WAIT is refused", error, "allow +wait"
-            )
+            effect = f"{needed} WAIT is refused"
+            return scratch.problem("protection", Status.WARNING, effect, error, "allow +wait")
         started_ms, confirmed, ended_ms = (expect(each, int) for each in replies)
         if confirmed < replicas:
             reason = f"{confirmed} of {replicas} replicas confirmed a write within {timeout_ms} ms"

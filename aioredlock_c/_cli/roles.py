@@ -63,10 +63,8 @@ async def _assign_writer(database: Database, entry: KeyEntry, turn: KeyEntry) ->
     """Add the turn's waiters to a held key, and mark that key as a writer if its process also holds the turn."""
     entry.waiting = None if entry.waiting is None or turn.waiting is None else entry.waiting + turn.waiting
     process = entry.value[PROCESS_TAG]
-    if (
-        turn.value[PROCESS_TAG] != process
-    ):  # the key is held by a plain Lock, and the turn's holder waits for it
-        return
+    if turn.value[PROCESS_TAG] != process:
+        return  # the key is held by a plain Lock, and the turn's holder waits for it
     readers = [reader.value[PROCESS_TAG] for reader in await _read_readers(database, entry.name)]
     entry.lock_name, entry.turn = entry.name, turn
     if readers == [process]:

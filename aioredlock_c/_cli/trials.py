@@ -121,9 +121,8 @@ async def queue(scratch: Scratch) -> Finding:
     channel, key = scratch.random_name(CHANNEL_PREFIX), scratch.database.queue_key(scratch.name)
     if is_cluster and await has_unreachable_channels(node.attempt, key, scratch.serves):
         message = f"{effect} (scripts behind this address cannot notify all waiters)"
-        return Finding(
-            "queue", Status.WARNING, message, "if order matters, connect to a cluster's nodes directly"
-        )
+        remedy = "if order matters, connect to a cluster's nodes directly"
+        return Finding("queue", Status.WARNING, message, remedy)
     real_key = queue_key(scratch.sample_name, is_cluster)
     replies: list[Reply] = [
         await scratch.access_error(real_key, f"{real_key}:{_SAMPLE_ID}"),
@@ -176,9 +175,8 @@ async def read_write(scratch: Scratch) -> Finding:
         commands=reader_scripts.sample_commands(readers),
         real_keys=_related_keys(scratch, scratch.sample_name, [TURN, READERS, f"{READERS}:{_SAMPLE_ID}"]),
     )
-    return problem or Finding(
-        "read-write", Status.OK, "ReadWriteLock works, on a client without protect_locks()"
-    )
+    message = "ReadWriteLock works, on a client without protect_locks()"
+    return problem or Finding("read-write", Status.OK, message)
 
 
 async def semaphore(scratch: Scratch) -> Finding:

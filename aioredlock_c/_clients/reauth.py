@@ -21,7 +21,6 @@ class Token(Protocol):
     """redis-py's `TokenInterface`."""
 
     def try_get(self, key: str) -> str: ...
-
     def get_value(self) -> str: ...
 
 

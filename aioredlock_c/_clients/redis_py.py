@@ -20,10 +20,8 @@ class Errors(Protocol):
 
     @property
     def ConnectionError(self) -> type[Exception]: ...  # noqa: N802
-
     @property
     def TimeoutError(self) -> type[Exception]: ...  # noqa: N802
-
     @property
     def ResponseError(self) -> type[Exception]: ...  # noqa: N802
 
@@ -95,7 +93,6 @@ class Pool(Protocol):
 
     @property
     def connection_class(self) -> type: ...
-
     @property
     def connection_kwargs(self) -> Mapping[str, object]: ...
 

@@ -24,7 +24,6 @@ class _Backoff(Protocol):
     _cap: float
 
     def reset(self) -> None: ...
-
     def compute(self, failures: int) -> float: ...
 
 

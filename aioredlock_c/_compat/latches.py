@@ -90,9 +90,8 @@ class _Doorbell:
                     self._library.spawn(functools.partial(self._listen, timeout))
                 latch.acquire(timeout=timeout)
         finally:
-            self.ring(
-                latch
-            )  # after a timeout or a kill, wake the listener so that it ends with the last waiter
+            # After a timeout or a kill, wake the listener so that it ends with the last waiter.
+            self.ring(latch)
             self._waiting.discard(latch)
 
     def _listen(self, timeout: float) -> None:

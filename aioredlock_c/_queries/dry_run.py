@@ -70,10 +70,8 @@ def _library_class(cls: type) -> type | None:
     for base in cls.__mro__:
         if base.__module__.partition(".")[0] in LIBRARIES and "execute_command" in vars(base):
             return base
-        if "__init_subclass__" in vars(
-            base
-        ):  # this hook might register the twin as a class of the application
-            return None
+        if "__init_subclass__" in vars(base):
+            return None  # this hook might register the twin as a class of the application
     return None
 
 
@@ -110,11 +108,9 @@ def _twin_class(client_class: type, library_class: type) -> _TwinClass:
     }
     if type(client_class) is not type(library_class) or client_class is library_class:
         return _TwinClass(None)  # a metaclass of the application's, or no subclass at all
-    return _TwinClass(
-        types.new_class(
-            client_class.__name__, (client_class, Recorder), exec_body=lambda body: body.update(members)
-        )
-    )
+    bases = client_class, Recorder
+    cls = types.new_class(client_class.__name__, bases, exec_body=lambda body: body.update(members))
+    return _TwinClass(cls)
 
 
 async def _reply(value: object) -> object:

@@ -78,11 +78,8 @@ class Outage:
         if not self._failures:
             self._started_at = started_at
         self._failures += 1
-        if (
-            not self._logged
-            and clock.monotonic() - self._started_at >= LOG_THRESHOLD
-            and self._session._needs_connection()
-        ):
+        is_long = clock.monotonic() - self._started_at >= LOG_THRESHOLD
+        if is_long and not self._logged and self._session._needs_connection():
             self._logged = True
             # Prefer the raw reply: client libraries strip the error code.
             log.warning("%s, still trying: %s", summary, printable(reply or error))

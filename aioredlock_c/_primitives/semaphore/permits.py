@@ -28,9 +28,8 @@ class Permits:
 
     def mutex(self, number: int) -> Mutex:
         """Return the permit with a number from 1 to `limit`."""
-        return Mutex(
-            self.client, permit_key(self.name, number), permit_key(self.server_name, number), self.options
-        )
+        name, server_key = permit_key(self.name, number), permit_key(self.server_name, number)
+        return Mutex(self.client, name, server_key, self.options)
 
     def count_to_search(self) -> int:
         """Return how many permits must be found in use to conclude that all are."""
