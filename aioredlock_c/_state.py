@@ -28,12 +28,10 @@ class PerPool(Generic[T]):
         self._entries: dict[int, tuple[weakref.ref[object], T]] = {}
 
     def get(self, pool: object) -> T | None:
-        """Return the pool's value, if it has one."""
         entry = self._entries.get(id(pool))
         return entry[1] if entry is not None and entry[0]() is pool else None
 
     def set(self, pool: object, value: T) -> None:
-        """Replace the pool's value."""
         self._entries[id(pool)] = self._new_entry(pool, value)
 
     def setdefault(self, pool: object, value: T) -> T:

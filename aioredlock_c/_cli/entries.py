@@ -183,7 +183,6 @@ async def read_entries(
     """Read and classify keys.
 
     Args:
-        database: Where the keys are.
         names: The exact keys.
         uuids_only: Skip other values, and never fetch a whole value: these are arbitrary keys from a scan.
 

@@ -106,5 +106,4 @@ class NodeConnection:
             return [error for _ in commands]
 
     async def close(self) -> None:
-        """Close the connection."""
         await self._connection.disconnect(nowait=True)

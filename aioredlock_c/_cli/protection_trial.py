@@ -48,11 +48,7 @@ return time[1] * 1000 + time[2] / 1000
 
 
 async def try_protection(scratch: Scratch, replicas: int) -> Finding | None:
-    """Try the commands and keys of `protect_locks`.
-
-    Args:
-        scratch: On a primary where locks work.
-        replicas: The argument to try.
+    """Try the commands and keys of `protect_locks(replicas=replicas)` on a primary where locks work.
 
     Returns:
         None if it works. Otherwise a finding, which has `replicas` if it works with a limitation.

@@ -100,7 +100,6 @@ async def scan_locks(
     """Yield batches of keys that may be locks, each key once.
 
     Args:
-        database: Where to search.
         pattern: A glob pattern for the keys.
         on_progress: Receives the approximate number of keys scanned, and the total if it is known.
 

@@ -63,7 +63,6 @@ class Scratch:
     """An unused lock name on one primary.
 
     Args:
-        database: The server or cluster.
         node: A primary that owns a slot; the slot of `lock_name`, if that has a hash tag.
         lock_name: One of the application's locks, for a user whose keys are restricted.
 

@@ -22,11 +22,9 @@ class WeakKeys(Generic[K, V]):
         self._entries: dict[weakref.ref[K], V] = {}
 
     def get(self, key: K) -> V | None:
-        """Return the key's value, if it has one."""
         return self._entries.get(weakref.ref(key))
 
     def set(self, key: K, value: V) -> None:
-        """Replace the key's value."""
         self._entries[weakref.ref(key, self._entries.pop)] = value
 
     def setdefault(self, key: K, value: V) -> V:
@@ -42,7 +40,6 @@ class WeakValues(Generic[K, V]):
         self._prune_size = MIN_PRUNE_SIZE
 
     def get(self, key: K) -> V | None:
-        """Return the key's value, if it has one."""
         reference = self._entries.get(key)
         return None if reference is None else reference()
 

@@ -88,7 +88,6 @@ def key_has_no_ttl(name: Argument) -> Query[bool]:
 
 
 def key_exists(name: Argument) -> Query[bool]:
-    """Query whether the lock's key exists."""
     return Query(name, ("PTTL", name), ("PTTL",), lambda reply: reply != PTTL_NO_KEY)
 
 
