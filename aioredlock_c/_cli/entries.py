@@ -11,17 +11,7 @@ from enum import Enum, IntEnum
 
 from redis.exceptions import NoPermissionError
 
-from .._keys import (
-    BELL_KEY,
-    LINE,
-    LOCK_NAME,
-    OWNER_CHANNEL_PATTERN,
-    PERMIT_KEY,
-    READ_WRITE_KEY,
-    board_role,
-    owner_channel_prefix,
-    related_key,
-)
+from .. import _keys
 from ..owner import owner_in
 from .database import Database
 from .node import expect, is_wrong_type
@@ -121,7 +111,7 @@ def _kind_of_foreign(entry: KeyEntry) -> Kind:
 def _kind_of_ours(entry: KeyEntry, age: int) -> Kind:
     """Classify a value in the format of this package's tokens, which an application's own UUID can have too."""
     labelled, connected = b":" in entry.value, entry.channel is not None
-    named = bool(LOCK_NAME.search(entry.name) or READ_WRITE_KEY.fullmatch(entry.name))
+    named = bool(_keys.LOCK_NAME.search(entry.name) or _keys.READ_WRITE_KEY.fullmatch(entry.name))
     # One random UUID in 2,900 looks recent, and a listing can meet millions. So this alone never makes a key CERTAIN.
     recent = -MAX_CLOCK_LEAD <= age <= MAX_RECENT_AGE
     evidence = sum((entry.serves_queue, named, labelled, connected, bool(entry.waiting)))
@@ -142,16 +132,16 @@ def _token_age(token: bytes, now: int) -> int:
 
 async def _process_channels(database: Database) -> dict[bytes, bytes]:
     """Return the channels of connected processes by their prefix, or none if they cannot be listed."""
-    reply = await database.seed.attempt("PUBSUB", "CHANNELS", OWNER_CHANNEL_PATTERN)
+    reply = await database.seed.attempt("PUBSUB", "CHANNELS", _keys.OWNER_CHANNEL_PATTERN)
     channels = [expect(each, bytes) for each in reply] if isinstance(reply, list) else []
-    return {channel[: len(owner_channel_prefix(0))]: channel for channel in channels}
+    return {channel[: len(_keys.owner_channel_prefix(0))]: channel for channel in channels}
 
 
 async def classify(database: Database, entries: Sequence[KeyEntry]) -> None:
     """Fill in each entry's kind and, where the server provides them, its holder, age and queue length."""
     ours = []
     for entry in entries:
-        if BELL_KEY.fullmatch(entry.name):
+        if _keys.BELL_KEY.fullmatch(entry.name):
             entry.kind = Kind.DATA
         elif len(entry.value) <= MAX_TOKEN_BYTES and _OUR_FORMAT.fullmatch(entry.value):
             ours.append(entry)
@@ -171,7 +161,7 @@ async def classify(database: Database, entries: Sequence[KeyEntry]) -> None:
     now = int(expect(clock[0], bytes) if isinstance(clock, list) else time.time())
     for entry in ours:
         age = _token_age(entry.value, now)
-        entry.channel = channels.get(owner_channel_prefix(int(entry.value[:6], 16)).encode())
+        entry.channel = channels.get(_keys.owner_channel_prefix(int(entry.value[:6], 16)).encode())
         entry.kind = _kind_of_ours(entry, age)
         if entry.channel is not None:  # otherwise the token may be from a release without timestamps
             entry.age = max(age, 0)
@@ -226,13 +216,13 @@ async def count_permit_waiters(database: Database, entries: Iterable[KeyEntry]) 
     """
     semaphores: dict[str, dict[int, KeyEntry]] = defaultdict(dict)
     for entry in entries:
-        if entry.kind >= Kind.RECOGNIZED and (found := PERMIT_KEY.fullmatch(entry.name)):
+        if entry.kind >= Kind.RECOGNIZED and (found := _keys.PERMIT_KEY.fullmatch(entry.name)):
             semaphores[found["name"]][int(found["number"])] = entry
     names_by_key = {
         database.encode(key): name
         for name, permits in semaphores.items()
         for limit in _possible_limits(set(permits))
-        if (key := related_key(name, board_role(LINE, limit), database.is_cluster))
+        if (key := _keys.related_key(name, _keys.board_role(_keys.LINE, limit), database.is_cluster))
     }
     lengths = await database.for_each("LLEN", list(names_by_key))
     for name, length in zip(names_by_key.values(), lengths, strict=True):

@@ -84,10 +84,8 @@ async def _pages(database: Database, node: NodeConnection, pattern: bytes) -> As
     arguments = pattern, PAGE, MAX_TOKEN_BYTES, REDISSON_PREFIX, PERMIT_INFIX
     while isinstance(reply := await node.attempt("EVAL", _FILTER, 0, cursor, *arguments), list):
         cursor, found, unread = expect(reply, list)
-        yield _Page(
-            [KeyEntry(database.decode(key), value, ttl) for key, value, ttl in found if ttl != MISSING],
-            unread,
-        )
+        entries = [KeyEntry(database.decode(key), value, ttl) for key, value, ttl in found if ttl != MISSING]
+        yield _Page(entries, unread)
         if cursor == b"0":
             return
     async for keys in scan_keys(database, node, pattern, cursor):

@@ -50,8 +50,7 @@ RAW_REPLY: Mapping[str, object] = {"NEVER_DECODE": True}
 
 def closed_error(client: object, subject: str) -> Exception:
     """Return the client's error for a call that `aclose()` has ended. `subject` is, for example, "lock 'name'"."""
-    error: Exception = errors_of(type(client)).ConnectionError(f"{subject}: {CLOSED}")
-    return error
+    return errors_of(type(client)).ConnectionError(f"{subject}: {CLOSED}")
 
 
 def pool_or_client(client: object) -> object:

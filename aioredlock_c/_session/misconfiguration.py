@@ -8,19 +8,13 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 
-from .._keys import (
-    LEGACY_TERM_KEY,
-    TERM_KEY,
-    TERM_KEY_PATTERN,
-    cluster_term_key,
-    legacy_cluster_term_key,
-    settings_key,
-)
+from .. import _keys
 from .._log import log
 from .._state import PerPool
 from .._transport.base import Route
-from .._transport.resp import Link, pipeline
+from .._transport.resp import Link
 from .protection import Protection
+from .shards import send_all
 from .term_key import CANDIDATE_BATCHES
 
 # Stores our arguments of protect_locks(). Returns those of the previous client, and the number of replicas online.
@@ -45,9 +39,9 @@ def _warn_once(client: object, message: str, *arguments: object) -> None:
 def term_keys_of(route: Route) -> list[str]:
     """Return the keys in which protected clients of any version probably record this server's term."""
     if not route.is_cluster:
-        return [TERM_KEY.decode(), LEGACY_TERM_KEY.decode()]
+        return [_keys.TERM_KEY.decode(), _keys.LEGACY_TERM_KEY.decode()]
     keys: list[str] = []
-    for key_of in cluster_term_key, legacy_cluster_term_key:
+    for key_of in _keys.cluster_term_key, _keys.legacy_cluster_term_key:
         candidates = (key_of(number).decode() for number in itertools.chain(*CANDIDATE_BATCHES))
         keys += itertools.islice(filter(route.serves, candidates), 1)
     return keys
@@ -60,7 +54,7 @@ def warn_of_missing_protection(client: object) -> None:
         "this client's locks are not protected, but other clients of its server use protect_locks(), so a "
         "failover can give a shared lock two holders. Call protect_locks() for each connection pool: every "
         "master_for() and from_url() creates a new one. If no client is protected any more, delete the "
-        f"keys {TERM_KEY_PATTERN}",
+        f"keys {_keys.TERM_KEY_PATTERN}",
     )
 
 
@@ -71,18 +65,16 @@ async def compare_settings(
 
     This raises the client library's error if the connection fails.
     """
-    if link.term_key == LEGACY_TERM_KEY:
+    if link.term_key == _keys.LEGACY_TERM_KEY:
         _warn_once(
             client(),
             "this user may access only the key arl-term, so protect_locks() does not cover replicas that move "
-            f"between primaries. Allow ~{TERM_KEY_PATTERN}",
+            f"between primaries. Allow ~{_keys.TERM_KEY_PATTERN}",
         )
         return
     mine = f"replicas={protection.replicas}, grace={float(protection.grace)}"
-    command = "EVAL", EXCHANGE_SETTINGS, 1, settings_key(link.term_key), mine
-    match await pipeline(link, [command], route.reply_timeout):
-        case [Exception() as error]:
-            raise route.no_reply_error("EVAL", type(error))
+    command = "EVAL", EXCHANGE_SETTINGS, 1, _keys.settings_key(link.term_key), mine
+    match await send_all(link, route, [command]):
         case [[bytes(theirs), int(online)]]:
             if theirs != mine.encode():
                 _warn_once(

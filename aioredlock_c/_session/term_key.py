@@ -13,7 +13,7 @@ from .._keys import LEGACY_TERM_KEY, TERM_KEY, cluster_term_key, tagged_term_key
 from .._log import log
 from .._transport.base import Route
 from .._transport.resp import ErrorReply, Link, pipeline
-from .shards import require_one_shard
+from .shards import require_one_shard, send_all
 
 CANDIDATE_BATCHES = (range(16), range(16, 128), range(128, 1024))  # the numbers of a cluster's term keys
 
@@ -84,7 +84,5 @@ async def _choose_on_cluster(link: Link, route: Route, name: str) -> bytes:
 
 async def _errors_of(link: Link, route: Route, keys: list[bytes]) -> list[str]:
     """Return the server's error for each key, or "" if it can be read."""
-    replies = await pipeline(link, [("PTTL", key) for key in keys], route.reply_timeout)
-    if isinstance(replies[-1], Exception):
-        raise route.no_reply_error("PTTL", type(replies[-1]))
-    return [route.redact(reply) if isinstance(reply, ErrorReply) else "" for reply in replies]
+    replies = await send_all(link, route, [("PTTL", key) for key in keys])
+    return [reply if isinstance(reply, ErrorReply) else "" for reply in replies]
