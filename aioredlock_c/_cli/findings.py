@@ -25,36 +25,23 @@ class Status(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One line of the report.
+    """One line of the report."""
 
-    Attributes:
-        check: The subject, such as "eviction".
-        remedy: What the operator can do; None if nothing is necessary.
-        node: The address of the cluster node that it is about.
-        replicas: The argument with which `protect_locks` works.
-    """
-
-    check: str
+    check: str  # the subject, such as "eviction"
     status: Status
     message: str
-    remedy: str | None = None
-    node: str | None = None
-    replicas: int | None = None
+    remedy: str | None = None  # what the operator can do; None if nothing is necessary
+    node: str | None = None  # the address of the cluster node that it is about
+    replicas: int | None = None  # the argument with which `protect_locks` works
 
 
 @dataclass(frozen=True, slots=True)
 class Replicas:
-    """The replicas of one primary.
+    """The replicas of one primary."""
 
-    Attributes:
-        known: How many it has, including those that a cluster lists although they are down.
-        online: How many are connected, have finished their first synchronization, and respond.
-        may_have_more: None is connected, but the server has recently taken part in replication.
-    """
-
-    known: int
-    online: int
-    may_have_more: bool = False
+    known: int  # how many the primary has, including those that a cluster lists although they are down
+    online: int  # how many are connected, have finished their first synchronization, and respond
+    may_have_more: bool = False  # none is connected, but the server has recently taken part in replication
 
     @property
     def majority(self) -> int:

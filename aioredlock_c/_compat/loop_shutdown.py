@@ -12,13 +12,10 @@ class ShutdownHook:
 
     Runners such as `asyncio.run()` call `loop.shutdown_asyncgens()`. The hook is therefore a suspended asynchronous
     generator with the callback in its `finally` clause.
-
-    Attributes:
-        too_late: The loop has already begun to shut down, and will not run the callback.
     """
 
     def __init__(self, callback: Callable[[], Awaitable[None]]) -> None:
-        self.too_late = False
+        self.too_late = False  # the loop has already begun to shut down, and will not run the callback
         self._armed = True
         self._generator = generator = self._wait(callback)
         assert isinstance(generator, types.AsyncGeneratorType)
