@@ -84,11 +84,11 @@ def test_a_url_is_not_a_client() -> None:
 
 def test_a_misspelt_option() -> None:
     with pytest.raises(TypeError, match="Lock.*timeuot"):
-        Lock(CLIENT, "k", timeuot=5)  # type: ignore[arg-type]
+        Lock(CLIENT, "k", timeuot=5)  # type: ignore[call-arg]
     with pytest.raises(TypeError, match="Semaphore.*timeuot"):
-        Semaphore(CLIENT, "k", 2, timeuot=5)  # type: ignore[arg-type]
+        Semaphore(CLIENT, "k", 2, timeuot=5)  # type: ignore[call-arg]
     with pytest.raises(TypeError, match="Semaphore.*timeuot"):
-        sync.Semaphore(redis.Redis(port=1), "k", 2, timeuot=5)  # type: ignore[arg-type]
+        sync.Semaphore(redis.Redis(port=1), "k", 2, timeuot=5)  # type: ignore[call-arg]
 
 
 def test_attributes_have_types() -> None:
