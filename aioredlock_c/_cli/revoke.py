@@ -1,4 +1,4 @@
-"""Take one lock from its holder, and notify the holder."""
+"""The two steps of a forced release: take a lock from its holder, and then notify the holder."""
 
 from __future__ import annotations
 
@@ -43,25 +43,28 @@ async def _can_grant(database: Database, entry: KeyEntry) -> bool:
     return isinstance(reply, int) or redirect_in(reply) is not None
 
 
+async def _release_and_grant(database: Database, entry: KeyEntry) -> bool:
+    """Send the queue script's LEAVE on behalf of the holder. Return whether that has released the key."""
+    keys = database.encode(entry.name), database.queue_key(entry.name)
+    no_channel, no_ttl, sharded = "0", "0", ["1"] if database.is_cluster else []
+    script, _ = _core._scripts()["QUEUE"]
+    reply = await database.run_script(script, keys, "LEAVE", entry.value, no_channel, no_ttl, *sharded)
+    return reply in (1, -1)  # -1 adds that clients are polling for the key
+
+
 async def revoke(database: Database, entry: KeyEntry) -> Outcome:
     """Atomically remove a lock if it still has the entry's value, granting it to the next waiter if possible.
 
     Raises:
         RedisError: The server refused, or the outcome is unknown; the message says which.
     """
-    key, scripts = database.encode(entry.name), _core._scripts()
+    key = database.encode(entry.name)
     grant = await _can_grant(database, entry)
     try:
-        if grant:
-            keys = key, database.queue_key(entry.name)
-            sharded = ["1"] if database.is_cluster else []
-            reply = await database.run_script(
-                scripts["QUEUE"][0], keys, "LEAVE", entry.value, "0", "0", *sharded
-            )
-            if reply in (1, -1):  # both mean that the key had this value
-                return Outcome.RELEASED
+        if grant and await _release_and_grant(database, entry):
+            return Outcome.RELEASED
         # RELEASE has a single key, so it also works while a migration has separated the lock from its queue.
-        reply = await database.run_script(scripts["RELEASE"][0], [key], entry.value)
+        reply = await database.run_script(_core._scripts()["RELEASE"][0], [key], entry.value)
     except RedisError as error:
         raise CommandError(
             f"it is unknown whether '{entry.name}' was released ({database.describe(error)}); check with `who`"

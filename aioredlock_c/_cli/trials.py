@@ -124,22 +124,22 @@ async def queue(scratch: Scratch) -> Finding:
         remedy = "if order matters, connect to a cluster's nodes directly"
         return Finding("queue", Status.WARNING, message, remedy)
     real_key = queue_key(scratch.sample_name, is_cluster)
-    replies: list[Reply] = [
+    key_replies: list[Reply] = [
         await scratch.access_error(real_key, f"{real_key}:{_SAMPLE_ID}"),
         await node.attempt("EVAL", CAN_QUEUE, 1, key, channel, numsub, publish),
-        await node.attempt(subscribe, channel),
     ]
+    replies = [*key_replies, await node.attempt(subscribe, channel)]
     await node.close()  # both a subscription and HELLO 3 make the connection unusable
     with suppress(InvalidResponse):  # the reply is in RESP3, which only hiredis would parse here
         replies.append(await node.attempt("HELLO", 3))
     await node.close()
-    for reply in reversed(replies):
+    for reply in reversed(replies):  # the error of a plain command is clearer than that of a script
         if isinstance(reply, RedisError):
             verbs = ["hello", subscribe, publish, f"pubsub|{numsub}", *QUEUE_LIST_COMMANDS]
             remedy = f"{_allow(verbs)} &{CHANNEL_PATTERN}"
             if is_cluster:
                 remedy += " ~{NAME*, on Redis 7 or later"
-            elif any(map(denies_key, replies[:2])):
+            elif any(map(denies_key, key_replies)):
                 remedy += " ~NAME*"
             return scratch.problem("queue", Status.WARNING, effect, reply, remedy)
     return Finding("queue", Status.OK, "waiters queue on the server")

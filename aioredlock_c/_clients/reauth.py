@@ -37,11 +37,12 @@ _node_subclasses: dict[type, type] = {}
 
 def forward_tokens(pool: object) -> None:
     """Make sessions authenticate again whenever this pool does. Further calls have no effect."""
-    if not _receives_tokens(pool) or type(pool) in _node_subclasses.values():
+    if not _receives_tokens(pool):
         return
     if not hasattr(pool, "__dict__"):
         # A cluster node has __slots__, so only a subclass can override a method.
-        pool.__class__ = _node_subclass(type(pool))
+        if type(pool) not in _node_subclasses.values():
+            pool.__class__ = _node_subclass(type(pool))
     elif not _wrapped_pools.get(pool):
         _wrapped_pools.set(pool, True)
         # Weak, because a cycle would keep a dropped pool's sockets open until the next collection.
