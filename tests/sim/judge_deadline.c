@@ -52,6 +52,15 @@ void judge_wait_begun(struct sim *sim, struct task *task)
     }
 }
 
+void judge_wait_written(struct sim *sim, struct process *process, const struct server_command *command)
+{
+    for (int i = 0; command->verb == ARL_TRY && i < sim->plan.tasks; i++) {
+        struct task *task = &process->tasks[i];
+        if (task->key == command->key && task->wait.written_at == 0)
+            task->wait.written_at = sim->now;
+    }
+}
+
 void judge_wait_replied(struct sim *sim, struct process *process, const struct message *message)
 {
     const struct server_command *command = &message->command;
@@ -113,9 +122,9 @@ static arl_ns last_attempt(const struct task *task)
 static void judge_silent_server(struct sim *sim, const struct task *task)
 {
     arl_ns margin = last_attempt(task) + 2 * ARL_TIMER_SLACK;
-    /* After an error reply about K, the engine may pause for up to one more attempt before it writes. */
-    if (task->process->had_error)
-        margin += sim->plan.reply_timeout * 11 / 10;
+    /* After an error, or to leave K to polling clients, the engine may pause before the attempt begins. */
+    if (task->wait.written_at != 0)
+        margin += task->wait.written_at - task->asked_at;
     if (process_now(task->process) > task->wait.deadline + margin && judge_exceeds_attempt(sim, task, margin))
         sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: waits for more than one attempt, past its deadline",
                   task->process->index, task->index);
