@@ -125,6 +125,9 @@ static void judge_silent_server(struct sim *sim, const struct task *task)
     /* After an error, or to leave K to polling clients, the engine may pause before the attempt begins. */
     if (task->wait.written_at != 0)
         margin += task->wait.written_at - task->asked_at;
+    /* The attempt may also wait for an earlier release that has been redirected. */
+    if (task->process->had_error)
+        margin += sim->plan.reply_timeout * 11 / 10;
     if (process_now(task->process) > task->wait.deadline + margin && judge_exceeds_attempt(sim, task, margin))
         sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: waits for more than one attempt, past its deadline",
                   task->process->index, task->index);

@@ -136,7 +136,9 @@ static void judge_released(struct sim *sim, const struct task *task)
     struct cleanup *cleanup = cleanup_of(sim, task->token);
     arl_ns now = process_now(task->process);
     bool confirmed = cleanup->confirmed_at != 0;
-    if (!is_healthy(task->process, cleanup))
+    /* The event of the release precedes that of the reset, if the same tick has timed the connection out. */
+    const struct silence *silence = &task->process->silence;
+    if (!is_healthy(task->process, cleanup) || (silence->ticking && silence->may_time_out))
         return;
     bool slow_leave = confirmed && cleanup->unanswered && now - cleanup->confirmed_at >= LEAVE_TIMEOUT;
     bool expired = !confirmed && now >= cleanup->valid_until; /* the other waiters notice that themselves */
