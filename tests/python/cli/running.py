@@ -128,8 +128,15 @@ class Runs:
 @pytest.fixture
 def runs(any_server: Server, key: str) -> Iterator[Runs]:
     """Fails if a process is left after the test."""
+    # A shell starts a background job with some signals ignored. `run` would inherit that, but not a handler.
+    numbers = signal.SIGINT, signal.SIGQUIT, signal.SIGHUP
+    ignored = [number for number in numbers if signal.getsignal(number) == signal.SIG_IGN]
+    for number in ignored:
+        signal.signal(number, lambda *_: None)
     started = Runs(any_server, key)
     yield started
+    for number in ignored:
+        signal.signal(number, signal.SIG_IGN)
     try:
         wait_until(lambda: not any(each.members() for each in started.sessions), "processes were left")
     finally:

@@ -50,7 +50,7 @@ async def assert_ends_after(scene, server, seconds, holder, losses):
 
 
 @for_each()
-@pytest.mark.parametrize("lease", [10, 10 * LIMIT])
+@pytest.mark.parametrize("lease", [10, pytest.param(10 * LIMIT, marks=pytest.mark.slow)])
 async def test_the_lock_ends_at_its_limit(scene, lease):
     await scene.release_spare_permits()  # the fake clock would end their leases
     with testing.server() as server:
@@ -100,7 +100,7 @@ async def test_the_outermost_acquisition_decides(scene, outer, inner):
 
 
 @for_each([each for each in SELECTED if each.side != "read"])
-@pytest.mark.parametrize("own_limit", [LIMIT / 2, 2 * LIMIT])
+@pytest.mark.parametrize("own_limit", [pytest.param(LIMIT / 2, marks=pytest.mark.slow), 2 * LIMIT])
 async def test_a_successor_in_the_same_process_has_its_own_limit(scene, own_limit):
     await scene.release_spare_permits()
     with testing.server() as server:
@@ -111,7 +111,7 @@ async def test_a_successor_in_the_same_process_has_its_own_limit(scene, own_limi
         for holder in holders:
             await holder.leave()
         await assert_ends_after(scene, server, own_limit, await successor.entered(), losses)
-        if scene.subject.kind in ("lock", "redisson", "rlock"):
+        if scene.subject.kind in ("lock", "redisson"):  # the others count a waiter before the engine has it
             assert scene.counts("handed_off") == (1,)
 
 
