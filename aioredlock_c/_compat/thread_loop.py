@@ -24,6 +24,10 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+# getLogger() takes a mutex. A signal handler that interrupted it and used a lock would wait for the I/O thread, which
+# may be creating a loop too.
+_asyncio_log = logging.getLogger("asyncio")
+
 
 class _QuietConstructor(BaseSelectorEventLoop):
     """Replaces the constructor of asyncio's selector loop with one that does not log "Using selector".
@@ -35,7 +39,7 @@ class _QuietConstructor(BaseSelectorEventLoop):
     _make_self_pipe: Callable[[], None]
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
-        if not logging.getLogger("asyncio").isEnabledFor(logging.DEBUG):
+        if not _asyncio_log.isEnabledFor(logging.DEBUG):
             super().__init__(selector)
             return
         asyncio.BaseEventLoop.__init__(self)
