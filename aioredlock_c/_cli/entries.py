@@ -1,4 +1,4 @@
-"""Read keys and decide which of them are locks. docs/wire-protocol.rst explains the rules."""
+"""Read keys and decide which of them are locks. docs/internals/wire-protocol.md explains the rules."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Track a session's connection failures, compute the reconnect backoff, and create the errors that callers see.
 
 An outage begins with a failure and ends when the server has answered a lock command. A successful connection or
-authentication does not end it. docs/outages.rst has the rules.
+authentication does not end it. docs/operations/outages.md has the rules.
 """
 
 from __future__ import annotations

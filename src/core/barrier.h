@@ -1,6 +1,6 @@
 /* barrier.h - failover protection. WAIT and TERM follow each batch of commands, and decide whether the
  * batch's positive replies count, and whether its "K is taken" replies mean that the lock has a holder. Used
- * only after arl_protect; docs/core.rst has the safety argument.
+ * only after arl_protect; docs/internals/core.md has the safety argument.
  *
  * A request with a positive reply stays ARL_UNANSWERED until the barrier decides, so a disconnect or a
  * cancellation needs no special case. */

@@ -1,4 +1,4 @@
-"""docs/troubleshooting.rst quotes only messages that the package has."""
+"""docs/operations/troubleshooting.md quotes only messages that the package has."""
 
 import ast
 import re
@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/troubleshooting.rst").read_text()
+PAGE = (ROOT / "docs/operations/troubleshooting.md").read_text()
 TREES = [ast.parse(path.read_text()) for path in [ROOT / "setup.py", *(ROOT / "aioredlock_c").rglob("*.py")]]
 # The terms of the page's definition lists.
 QUOTES = [

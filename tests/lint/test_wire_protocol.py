@@ -1,4 +1,4 @@
-"""docs/wire-protocol.rst names every script and command that locks send."""
+"""docs/internals/wire-protocol.md names every script and command that locks send."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from aioredlock_c._queries.queries import Script
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/wire-protocol.rst").read_text()
+PAGE = (ROOT / "docs/internals/wire-protocol.md").read_text()
 WORDS = set(re.findall(r"[\w-]+", PAGE))
 # The folders whose modules talk to a server on behalf of locks.
 MODULES = [

@@ -1,6 +1,6 @@
 /* failover.h - the faults of replicated servers: partitions, promotions, crashes and lost data.
  *
- * Unless the schedule is a control, they stay within the conditions of docs/failover.rst: without a majority,
+ * Unless the schedule is a control, they stay within the conditions of docs/operations/failover.md: without a majority,
  * the old primary stops serving before the promotion. With one, any server may follow any primary. */
 #ifndef SIM_FAILOVER_H
 #define SIM_FAILOVER_H

@@ -1,4 +1,4 @@
-/* judge_return.c - a process may stop as soon as a call has ended (rule 6 of docs/core.rst). A release
+/* judge_return.c - a process may stop as soon as a call has ended (rule 6 of docs/internals/core.md). A release
  * therefore ends after its last command, and every other call leaves its commands ready to be written.
  *
  * Only the engine's inputs and outputs are used. Earlier releases do not follow the rule. */

@@ -25,7 +25,7 @@ CLUSTER_CLIENT = "+cluster|slots +command +asking"
 
 
 def needs(feature, is_cluster):
-    """Return the rules of docs/permissions.rst that a feature needs in addition to LOCKS."""
+    """Return the rules of docs/operations/permissions.md that a feature needs in addition to LOCKS."""
     tagged = "~{job*" * is_cluster
     pubsub = (
         "+ssubscribe +spublish +pubsub|shardnumsub" if is_cluster else "+subscribe +publish +pubsub|numsub"

@@ -1,4 +1,4 @@
-"""What a notification from another client can do to a waiter, as "Whom we trust" in docs/safety.rst says."""
+"""What a notification from another client can do to a waiter, as "Whom we trust" in docs/reference/safety.md says."""
 
 import asyncio
 import uuid

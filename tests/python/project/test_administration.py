@@ -1,4 +1,4 @@
-"""The recipes of docs/administration.rst, and the clients that `Holders` accepts."""
+"""The recipes of docs/operations/administration.md, and the clients that `Holders` accepts."""
 
 import asyncio
 import contextlib

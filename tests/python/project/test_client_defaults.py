@@ -1,4 +1,4 @@
-"""docs/outages.rst gives the timeouts and retry budgets that locks take from the installed client libraries."""
+"""docs/operations/outages.md gives the timeouts and retry budgets that locks take from the installed client libraries."""
 
 import asyncio
 import importlib
@@ -11,7 +11,7 @@ from aioredlock_c._queries import queries
 from aioredlock_c._queries.request import RETRY_TIMEOUT
 from aioredlock_c._transport.detect import pool_for, route_of
 
-PAGE = " ".join((Path(__file__).parents[3] / "docs/outages.rst").read_text(encoding="utf-8").split())
+PAGE = " ".join((Path(__file__).parents[3] / "docs/operations/outages.md").read_text(encoding="utf-8").split())
 HOST, PORT = "127.0.0.1", 1  # nothing connects
 URL = f"redis://{HOST}:{PORT}"
 MODULES = ["redis", "redis.asyncio", "valkey", "valkey.asyncio"]
@@ -31,7 +31,7 @@ def documented_budgets(name, major):
     for versions, cells in re.findall(rf"\* - {name}-py ([\d and]+?)((?: - [\d.]+ s)+)", PAGE):
         if major in versions.split():
             return [float(seconds) for seconds in re.findall(r"[\d.]+", cells)]
-    raise AssertionError(f"docs/outages.rst has no row for {name}-py {major}")
+    raise AssertionError(f"docs/operations/outages.md has no row for {name}-py {major}")
 
 
 @pytest.mark.parametrize("module_name", MODULES)

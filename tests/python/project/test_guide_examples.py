@@ -1,4 +1,4 @@
-"""The examples of docs/lock-types.rst."""
+"""The examples of docs/guide/lock-types.md."""
 
 import subprocess
 import sys
