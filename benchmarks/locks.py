@@ -8,7 +8,7 @@ import importlib
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
-EX = 10  # seconds; the TTL of every lock here, unless a scenario passes `ex`
+EX = 10  # seconds; the TTL of every lock here, and the default lease of Lock
 
 Make = Callable[[str], Any]  # creates the lock for a key, as an async context manager
 
@@ -19,9 +19,9 @@ async def opened(
 ) -> AsyncIterator[Make]:
     """Yield a function that creates locks of `kind`. Their client already has `warm` open connections.
 
-    The kinds are "ours" (Redisson), "our Lock", "redis-py" (its asyncio Lock), "aioredlock-py", and
-    "python-redis-lock", which blocks the loop and so suits only a process with one task. `arguments` are options of
-    Redisson. With `replicas`, the client's locks are protected.
+    The kinds are "ours" (a renewed Lock), "our timed Lock", "our Redisson", "redis-py" (its asyncio Lock),
+    "aioredlock-py", and "python-redis-lock", which blocks the loop and so suits only a process with one task.
+    `arguments` are options of "ours". With `replicas`, the client's locks are protected.
     """
     from redis.asyncio import Redis
 
@@ -57,11 +57,14 @@ class Blocking:
 
 def _maker(kind: str, client: Any, url: str, arguments: dict[str, Any]) -> Make:
     if kind == "ours":
+        from aioredlock_c import Lock
+
+        return lambda key: Lock(client, f"redisson:{key}", **arguments)
+    if kind == "our Redisson":
         from aioredlock_c import Redisson
 
-        arguments = {"ex": EX, **arguments}
-        return lambda key: Redisson(client, key=key, **arguments)
-    if kind == "our Lock":
+        return lambda key: Redisson(client, key=key, ex=EX)
+    if kind == "our timed Lock":
         from aioredlock_c import Lock
 
         return lambda key: Lock(client, f"redisson:{key}", timeout=EX)

@@ -27,7 +27,7 @@ ARMS: dict[str, dict[str, Any]] = {
     "aioredlock_c": {"kind": "ours"},
     "without pollers": {"kind": "ours", "yield_to_pollers": False},
     # The queue grants at most 10 s, so this receiver extends the key before its block begins.
-    LONG_TTL: {"kind": "ours", "yield_to_pollers": False, "ex": 60},
+    LONG_TTL: {"kind": "ours", "yield_to_pollers": False, "lease": 60},
 }
 DRAWN = ("redis-py's Lock", "aioredlock_c")
 

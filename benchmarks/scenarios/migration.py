@@ -11,7 +11,7 @@ from benchmarks.stats import Spread, ratios
 TITLE = "2 processes of 1 task stay on another lock, 2 of 4 tasks move to this package"
 TARGET = "each side keeps >= 0.7 of its holds"
 
-REPLACEMENTS = {"aioredlock-py": "ours", "redis-py": "our Lock"}
+REPLACEMENTS = {"aioredlock-py": "our Redisson", "redis-py": "our timed Lock"}
 KEYS = 16  # independent samples in one run
 JITTER = 0.5  # with fixed times, redis-py's fixed polling interval falls into step with the holds
 

@@ -46,6 +46,11 @@ def run(bench: Bench) -> Row:
         row.checks.append(Check(f"{case}, replicas=1: to {other}", measured, target))
     failed = sum(result["failed"] for results in found.values() for result in results)
     row.checks.append(Check("tasks that failed", Spread.of([failed]), 0, unit=""))
+    for case in CASES:
+        for lock in "replicas=0", "replicas=1":
+            row.figures[f"{case}, {lock}: to unprotected"] = ratios(
+                walls[f"{case}, {lock}"], walls[f"{case}, unprotected"]
+            )
     for name, values in walls.items():
         row.figures[f"{name}: us each"] = Spread.of(value * 1e6 for value in values)
 

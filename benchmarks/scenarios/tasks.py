@@ -60,6 +60,9 @@ def run(bench: Bench) -> Row:
             unit="",
         ),
     ]
+    for name in CASES:
+        if theirs_walls := walls.get(f"{name}: redis-py"):
+            row.figures[f"{name}: to redis-py"] = ratios(walls[name], theirs_walls)
     walls |= {f"blocking C, {depth} at once": seconds for depth, seconds in floors.items()}
     for name, values in walls.items():
         row.figures[f"{name}: us each"] = Spread.of(value * 1e6 for value in values)

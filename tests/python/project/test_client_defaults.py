@@ -11,7 +11,9 @@ from aioredlock_c._queries import queries
 from aioredlock_c._queries.request import RETRY_TIMEOUT
 from aioredlock_c._transport.detect import pool_for, route_of
 
-PAGE = " ".join((Path(__file__).parents[3] / "docs/operations/outages.md").read_text(encoding="utf-8").split())
+PAGE = " ".join(
+    (Path(__file__).parents[3] / "docs/operations/outages.md").read_text(encoding="utf-8").split()
+)
 HOST, PORT = "127.0.0.1", 1  # nothing connects
 URL = f"redis://{HOST}:{PORT}"
 MODULES = ["redis", "redis.asyncio", "valkey", "valkey.asyncio"]
