@@ -2,17 +2,15 @@
 
 import ast
 import re
-from pathlib import Path
 
 import pytest
+from support.pages import ROOT, Page
 
-ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/operations/troubleshooting.md").read_text()
+PAGE = Page("docs/operations/troubleshooting.md")
 TREES = [ast.parse(path.read_text()) for path in [ROOT / "setup.py", *(ROOT / "aioredlock_c").rglob("*.py")]]
-# The terms of the page's definition lists.
-QUOTES = [
-    quote for term in re.findall(r"^``.*(?=\n   \S)", PAGE, re.M) for quote in re.findall("``(.+?)``", term)
-]
+# A list item that explains messages begins with them: "`one`, `another` *or* `a third`: The cause".
+TERMS = [match[0] for item in PAGE.list_items() if (match := re.match(r"(`[^`]+`,?( \*?or\*?)? ?)+:", item))]
+QUOTES = [quote for term in TERMS for quote in re.findall("`(.+?)`", term)]
 
 
 def python_strings(tree):

@@ -7,11 +7,12 @@ import importlib
 import re
 from pathlib import Path
 
+from support.pages import ROOT, Page
+
 from aioredlock_c._queries.queries import Script
 
-ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/internals/wire-protocol.md").read_text()
-WORDS = set(re.findall(r"[\w-]+", PAGE))
+PAGE = Page("docs/internals/wire-protocol.md")
+WORDS = set(re.findall(r"[\w-]+", PAGE.text))
 # The folders whose modules talk to a server on behalf of locks.
 MODULES = [
     path
@@ -45,7 +46,7 @@ def command_words_of(path: Path) -> set[str]:
 
 def test_every_verb_of_the_engine_has_a_section() -> None:
     verbs = re.findall(r"^    \[ARL_(\w+)\] = ", (ROOT / "src/resp/scripts.c").read_text(), re.MULTILINE)
-    headings = " ".join(re.findall(r"^(.+)\n~+$", PAGE, re.MULTILINE))
+    headings = " ".join(heading.text for heading in PAGE.headings)
     assert "TRY" in verbs
     assert set(verbs) - set(re.findall(r"\w+", headings)) == set()
 

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import pytest
 import redis.exceptions
 from conftest import Run
-from support import servers
+from support import pages, servers
 from support.clients import Client
 from support.programs import environment
 from support.proxied import proxy_before, via
@@ -28,15 +28,13 @@ import aioredlock_c.testing
 from aioredlock_c import Lock, LockLostError, Redisson, label_locks, owner
 from aioredlock_c.sync import Lock as SyncLock
 
-RECIPE = Path(__file__).resolve().parents[3] / "docs/recipes/fencing.py"
-
 # ---- the recipe, with processes that are suspended between its steps ----
 
 # Runs the recipe, and stops before its call of `change` number `stop`: 0 stores the token, 1 writes the balance, and
 # -1 never stops. `edits` holds pairs of a text in the recipe and its replacement.
 SUSPENDED = """
 import os, signal, sys
-source = open(sys.argv[2]).read()
+source = sys.argv[2]
 stop, edits = int(sys.argv[3]), sys.argv[4:]
 for right, wrong in zip(edits[::2], edits[1::2]):
     assert right in source
@@ -61,7 +59,8 @@ class Bank:
 
     def __init__(self, server: Server, folder: Path, *edits: str) -> None:
         self.server, self._edits = server, edits
-        self._environment = environment(REDIS_URL=server.url, BANK=str(folder / "bank.db"))
+        self._source = pages.redirected(pages.files()["fencing.py"].code, server.url)
+        self._environment = environment(BANK=str(folder / "bank.db"))
         self._db = sqlite3.connect(folder / "bank.db", isolation_level=None)
         self._db.execute(
             "CREATE TABLE account (id INTEGER, balance INTEGER, fence INTEGER NOT NULL DEFAULT 0)"
@@ -74,7 +73,7 @@ class Bank:
 
     def deposits(self, amount: int, stop: int = -1) -> subprocess.Popen[bytes]:
         """Start a process that deposits, and return when it has exited or stopped."""
-        command = [sys.executable, "-c", SUSPENDED, str(amount), str(RECIPE), str(stop), *self._edits]
+        command = [sys.executable, "-c", SUSPENDED, str(amount), self._source, str(stop), *self._edits]
         process = subprocess.Popen(command, env=self._environment, stderr=subprocess.DEVNULL)
         if stop < 0:
             process.wait(20)

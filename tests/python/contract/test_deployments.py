@@ -1,20 +1,18 @@
 """TLS, Sentinel, Cluster, restricted users and key prefixes."""
 
 import asyncio
-import re
-from pathlib import Path
 
 import pytest
 import redis.asyncio
 from support import tls
 from support.client_kinds import close
 from support.clusters import call, running_cluster
+from support.pages import acl_commands
 from support.servers import HOST, running_server, start_server
 
 from contract.scene import Scene
 from contract.subjects import SELECTED
 
-DOCS = Path(__file__).parents[3] / "docs"
 CREDENTIALS = {"username": "locks", "password": "password"}
 
 
@@ -41,11 +39,8 @@ def check_all(*servers, connect):
 
 
 def create_documented_user(server, cluster):
-    """Run the ACL commands of the docs. Those for a cluster start where the user is created a second time."""
-    lines = re.findall(r"^ +(ACL SETUSER locks .*)", (DOCS / "permissions.rst").read_text(), re.MULTILINE)
-    _, second = (index for index, line in enumerate(lines) if "-@all" in line)
-    for line in lines[second:] if cluster else lines[:second]:
-        call(server, *line.split())
+    for command in acl_commands(cluster):
+        call(server, *command.split())
     call(server, "ACL SETUSER", "locks", "~redisson:nightly*", "~{redisson:nightly*")
 
 

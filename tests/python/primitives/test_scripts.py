@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import re
-from pathlib import Path
 from typing import Any
 
 import pytest
 import redis.asyncio
 from conftest import Run
 from support.clients import Client, on_server
+from support.pages import acl_commands
 from support.servers import Server, running_server
 from support.waiting import aeventually
 
@@ -34,11 +34,9 @@ def test_keys_and_values_are_arguments() -> None:
 
 def test_the_documented_permissions_suffice(run: Run, server: Server, key: str) -> None:
     """Run the ACL commands of the manual, as they are printed there."""
-    page = Path(__file__).parents[3] / "docs" / "permissions.rst"
-    printed = page.read_text().partition("\nCluster\n")[0].replace("nightly", on_server(key))
     admin: Any = server.admin()
-    for command in re.findall("ACL SETUSER .*", printed):
-        admin.execute_command(*command.split())
+    for command in acl_commands(cluster=False):
+        admin.execute_command(*command.replace("nightly", on_server(key)).split())
 
     async def main() -> None:
         credentials: Any = {"username": "locks", "password": "password"}

@@ -3,16 +3,14 @@
 import asyncio
 import contextlib
 import math
-import runpy
 import types
 import uuid
 
 import pytest
 import redis
 import redis.asyncio
-from support import fixtures
+from support import fixtures, pages
 from support.clients import client_of, close_client
-from support.recipes import RECIPES
 from support.servers import HOST
 from support.waiting import aeventually
 
@@ -20,7 +18,7 @@ from aioredlock_c import Lock, LockLostError, ReadWriteLock, Redisson, Semaphore
 from aioredlock_c.holders import Holders
 
 cluster, own_server = fixtures.cluster, fixtures.own_server
-recipe = types.SimpleNamespace(**runpy.run_path(str(RECIPES / "administration.py")))
+recipe = pages.imported("administration.py", "unix:///no-server")  # its functions take a URL or a client
 
 LEASE = 600  # seconds; no renewal can reveal a loss during a test
 

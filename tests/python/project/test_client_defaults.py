@@ -1,19 +1,18 @@
-"""docs/operations/outages.md gives the timeouts and retry budgets that locks take from the installed client libraries."""
+"""docs/operations/outages.md gives the timeouts and retry budgets that locks take from the installed clients."""
 
 import asyncio
 import importlib
 import re
-from pathlib import Path
 
 import pytest
+from support.pages import Page
 
 from aioredlock_c._queries import queries
 from aioredlock_c._queries.request import RETRY_TIMEOUT
 from aioredlock_c._transport.detect import pool_for, route_of
 
-PAGE = " ".join(
-    (Path(__file__).parents[3] / "docs/operations/outages.md").read_text(encoding="utf-8").split()
-)
+PAGE = Page("docs/operations/outages.md")
+TEXT = " ".join(PAGE.text.split())
 HOST, PORT = "127.0.0.1", 1  # nothing connects
 URL = f"redis://{HOST}:{PORT}"
 MODULES = ["redis", "redis.asyncio", "valkey", "valkey.asyncio"]
@@ -30,9 +29,9 @@ def library_of(module_name):
 
 
 def documented_budgets(name, major):
-    for versions, cells in re.findall(rf"\* - {name}-py ([\d and]+?)((?: - [\d.]+ s)+)", PAGE):
-        if major in versions.split():
-            return [float(seconds) for seconds in re.findall(r"[\d.]+", cells)]
+    for versions, *cells in PAGE.table("Library"):
+        if {f"{name}-py", major} <= set(re.findall(r"[\w-]+", versions)):
+            return [float(cell.removesuffix(" s")) for cell in cells]
     raise AssertionError(f"docs/operations/outages.md has no row for {name}-py {major}")
 
 
@@ -56,7 +55,7 @@ def test_default_timeouts_and_retry_budgets(module_name):
         : len(routes)
     ]
     assert {(route.reply_timeout, route.connect_timeout) for route in routes} == {(5, 5 + 5 / 2)}
-    assert "both timeouts are 5 seconds" in PAGE
+    assert "both timeouts are 5 seconds" in TEXT
 
 
 @pytest.mark.parametrize("module_name", MODULES)
@@ -75,5 +74,5 @@ def test_the_connect_timeout_follows_socket_timeout_only_before_redis_py_8(modul
 
 
 def test_the_limits_of_commands_that_use_the_pool():
-    assert f"the first attempt is limited to {queries.QUERY_TIMEOUT:g} seconds" in PAGE
-    assert f"the second to {RETRY_TIMEOUT:g} second" in PAGE
+    assert f"the first attempt is limited to {queries.QUERY_TIMEOUT:g} seconds" in TEXT
+    assert f"the second to {RETRY_TIMEOUT:g} second" in TEXT

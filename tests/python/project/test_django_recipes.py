@@ -1,32 +1,27 @@
-"""The Django application docs/recipes/shop."""
+"""The Django application `shop` of the manual."""
 
 import pytest
 from support import fixtures
-from support.recipes import RECIPES
 
 own_server, programs = fixtures.own_server, fixtures.programs
 
 pytest.importorskip("django")
 
-# The second location is a replica that does not exist, so no lock may go there.
+# Extends the recipe's settings. The second location is a replica that does not exist, so no lock may go there.
 SETTINGS = """
 import os
+from settings import CACHES
 INSTALLED_APPS = ["shop"]
 ROOT_URLCONF = "urls"
 SECRET_KEY = "test"
 ALLOWED_HOSTS = ["testserver"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db", "ATOMIC_REQUESTS": True}}
-BACKEND, URL = "django.core.cache.backends.redis.RedisCache", os.environ["REDIS_URL"]
-CACHES = {
-    "default": {"BACKEND": BACKEND, "LOCATION": URL.removesuffix("/0") + "/1"},
-    "locks": {
-        "BACKEND": BACKEND,
-        "LOCATION": [URL, "unix://" + os.path.abspath("no-replica")],
-        "KEY_PREFIX": "shop",
-        "VERSION": 7,
-        "OPTIONS": {"client_name": "from-options"},
-    },
+LOCKS_URL = CACHES["locks"]["LOCATION"]
+CACHES["locks"] |= {
+    "LOCATION": [LOCKS_URL, "unix://" + os.path.abspath("no-replica")],
+    "VERSION": 7,
+    "OPTIONS": {"client_name": "from-options"},
 }
 """
 URLS = """
@@ -37,11 +32,11 @@ urlpatterns = [path("report", views.report), path("withdraw/<int:account_id>", p
 SETUP = """
 import logging, os, sys, threading, django, redis
 from concurrent.futures import ThreadPoolExecutor
-os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
+os.environ["DJANGO_SETTINGS_MODULE"] = "project"
 django.setup()
 logging.getLogger("django.request").disabled = True
 from django.test import Client
-admin = redis.Redis.from_url(os.environ["REDIS_URL"], decode_responses=True)
+admin = redis.Redis.from_url(django.conf.settings.LOCKS_URL, decode_responses=True)
 
 def in_new_thread(function):
     def run():
@@ -57,7 +52,7 @@ def in_new_thread(function):
 
 @pytest.fixture(autouse=True)
 def _project(tmp_path):
-    (tmp_path / "settings.py").write_text(SETTINGS)
+    (tmp_path / "project.py").write_text(SETTINGS)
     (tmp_path / "urls.py").write_text(URLS)
 
 
@@ -70,7 +65,7 @@ def output_of(programs, source, *arguments):
 @pytest.mark.slow
 @pytest.mark.mutual_exclusion
 def test_command_runs_on_one_machine(programs):
-    machines = [programs.python("-m", "django", "invoices", "--settings", "settings") for _ in range(2)]
+    machines = [programs.python("-m", "django", "invoices", "--settings", "project") for _ in range(2)]
     assert [machine.wait() for machine in machines] == [0, 0]
     assert sorted(machine.output for machine in machines) == ["", "sent to Ada\nsent to Grace\n"]
 
@@ -141,7 +136,6 @@ except Exception as error:
     print(type(error).__name__)
 print("committed", Account.objects.get(pk=1).balance)
 """
-PAYMENTS = (RECIPES / "shop/payments.py").read_text()
 SWAPPED = ("with lock, transaction.atomic(durable=True):", "with transaction.atomic(durable=True), lock:")
 ATOMIC_REQUEST = ("@transaction.non_atomic_requests", "")
 NOT_DURABLE = ("durable=True", "")
@@ -159,7 +153,7 @@ NOT_DURABLE = ("durable=True", "")
     ids=["recipe", "lock inside atomic", "ATOMIC_REQUESTS", "durable detects ATOMIC_REQUESTS"],
 )
 def test_the_next_holder_reads_stale_data_unless_the_lock_encloses_the_commit(programs, mistakes, expected):
-    source = PAYMENTS
+    source = programs.source_of("shop/payments.py")
     for right, wrong in mistakes:
         assert right in source
         source = source.replace(right, wrong)
@@ -168,4 +162,7 @@ def test_the_next_holder_reads_stale_data_unless_the_lock_encloses_the_commit(pr
 
 @pytest.mark.slow
 def test_a_lost_lock_rolls_the_transaction_back(programs):
-    assert output_of(programs, WITHDRAW, PAYMENTS, "lose") == ["LockLostError", "committed 100"]
+    assert output_of(programs, WITHDRAW, programs.source_of("shop/payments.py"), "lose") == [
+        "LockLostError",
+        "committed 100",
+    ]

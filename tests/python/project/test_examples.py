@@ -1,4 +1,4 @@
-"""The Python examples in the README and the manual run on a real server. docs/recipes has tests of its own."""
+"""The Python examples in the README and the manual run on a real server. Named files have their own tests."""
 
 import ast
 import builtins
@@ -6,22 +6,15 @@ import re
 import symtable
 import sys
 import textwrap
-from pathlib import Path
 
 import pytest
+from support import pages
 from support.programs import run_clean
 from support.servers import running_server
 
 import aioredlock_c
 
-ROOT = Path(__file__).parents[3]
 URL = "redis://localhost"
-MARKDOWN_BLOCK = re.compile(r"^```python\n(?P<code>.*?)^```", re.MULTILINE | re.DOTALL)
-RST_BLOCK = re.compile(
-    r"^( *)\.\. code-block:: python\n(?:\1 +:.*\n)*\n(?P<code>(?:\1 +.*\n|\n)+)", re.MULTILINE
-)
-# The blocks of these pages build on each other. test_locked.py and test_testing.py run each page as a whole.
-CONTINUOUS_PAGES = {"decorator.rst", "testing.rst"}
 BUILTINS = set(dir(builtins)) - {"sentinel"}  # a variable in the examples, but a builtin since Python 3.15
 
 # A fragment may assume an asyncio client, the package's names, and these steps of an application.
@@ -41,14 +34,6 @@ async def main():
 
 asyncio.run(main())
 """
-
-
-def blocks():
-    for page in [ROOT / "README.md", *sorted(ROOT.glob("docs/*.rst"))]:
-        pattern = MARKDOWN_BLOCK if page.suffix == ".md" else RST_BLOCK
-        if page.name not in CONTINUOUS_PAGES:
-            for number, match in enumerate(pattern.finditer(page.read_text(encoding="utf-8")), 1):
-                yield f"{page.name}-{number}", textwrap.dedent(match["code"])
 
 
 def undefined_names(code):
@@ -71,7 +56,7 @@ def program_of(code):
     return FRAGMENT_PROGRAM.format(fragment=textwrap.indent(code, " " * 8)) if names <= ASSUMED else None
 
 
-BLOCKS = dict(blocks())
+BLOCKS = {f"{block.section}-{number}": block.code for number, block in enumerate(pages.snippets())}
 PROGRAMS = {name: program for name, code in BLOCKS.items() if (program := program_of(code))}
 
 
@@ -81,7 +66,7 @@ def test_the_example_runs(name, any_server):
     if 'on_lost="cancel"' in program and sys.version_info < (3, 11):
         pytest.skip('on_lost="cancel" needs Python 3.11')
     with running_server(any_server.kind) as server:
-        run_clean(program.replace(URL, server.url))
+        run_clean(pages.redirected(program, server.url))
         acquired = "cmdstat_set" in server.admin().info("commandstats")
     assert acquired or not re.search(r"with \w*Lock\(|\.acquire\(", program)
 
@@ -91,8 +76,7 @@ def test_a_fragment_that_cannot_run_is_valid_python(name):
     assert compile(BLOCKS[name], name, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
 
 
-@pytest.mark.parametrize(
-    "name", ["README.md-1", "README.md-2", "index.rst-1", "quickstart.rst-1", "quickstart.rst-2"]
-)
-def test_the_first_examples_run_as_pasted(name):
-    assert PROGRAMS[name] == BLOCKS[name]
+@pytest.mark.parametrize("page", ["README.md", "docs/guide/quickstart.md"])
+def test_the_first_examples_run_as_pasted(page):
+    programs = [block.code for block in pages.snippets() if block.page == page and URL in block.code]
+    assert programs and not any(map(undefined_names, programs))

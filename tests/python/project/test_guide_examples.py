@@ -1,12 +1,9 @@
 """The examples of docs/guide/lock-types.md."""
 
-import subprocess
-import sys
-
 import pytest
-from support.programs import environment
-from support.recipes import RECIPES
-from support.servers import running_server
+from support import fixtures
+
+own_server, programs = fixtures.own_server, fixtures.programs
 
 
 @pytest.mark.slow
@@ -19,12 +16,8 @@ from support.servers import running_server
     ],
     ids=["RLock", "MultiLock", "ReadWriteLock"],
 )
-def test_example(any_server, name, expected):
-    with running_server(any_server.kind) as server:
-        command = [sys.executable, "-W", "error", RECIPES / name]
-        result = subprocess.run(
-            command, env=environment(REDIS_URL=server.url), capture_output=True, text=True, timeout=60
-        )
-        assert (result.returncode, result.stderr) == (0, "")
-        assert expected in result.stdout
-        assert not server.admin().keys("lock:*")
+def test_example(own_server, programs, name, expected):
+    program = programs.recipe(name)
+    assert program.wait() == 0
+    assert expected in program.output
+    assert not own_server.admin().keys("lock:*")

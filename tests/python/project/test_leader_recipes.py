@@ -62,7 +62,7 @@ def test_sigterm_ends_a_wait_and_hands_over_a_term(recipe, own_server, programs)
 @pytest.mark.slow
 def test_a_leader_steps_down_and_campaigns_again(recipe, own_server, programs):
     with proxy_before(own_server) as proxy:
-        programs.url = proxy.url
+        programs.use_server(proxy.url)
         replica = programs.script(REPLICA, recipe, "0.6")
         eventually(lambda: state(replica) == "leading", 30)
 

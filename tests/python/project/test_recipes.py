@@ -1,22 +1,18 @@
-"""The asyncio programs of docs/recipes, on a real server."""
+"""The asyncio recipes of the manual, on a real server."""
 
 from __future__ import annotations
 
 import asyncio
-import importlib.util
 import json
-import os
 import re
-import signal
 import sys
-from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from support import fixtures
-from support.recipes import RECIPES, Programs
+from support import fixtures, pages
+from support.recipes import Programs
 from support.servers import Server
 from support.waiting import aeventually, eventually
 
@@ -25,18 +21,6 @@ from aioredlock_c import Lock, LockNotAcquiredError
 own_server, programs = fixtures.own_server, fixtures.programs
 
 needs_cancel = pytest.mark.skipif(sys.version_info < (3, 11), reason='on_lost="cancel" needs Python 3.11')
-
-
-@contextmanager
-def imported(name: str, server: Server) -> Iterator[Any]:
-    """Import a recipe, with its client connected to this server."""
-    spec = importlib.util.spec_from_file_location(name, RECIPES / f"{name}.py")
-    assert spec is not None and spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setitem(os.environ, "REDIS_URL", server.url)
-        spec.loader.exec_module(module)
-    yield module
 
 
 # ---- FastAPI ----
@@ -68,8 +52,7 @@ def test_an_endpoint_answers_409_when_busy_and_503_when_the_lock_is_lost(own_ser
             assert (await http.post("/users/1/report")).status_code == 503
         await module.redis.aclose()
 
-    with imported("fastapi_lock", own_server) as module:
-        asyncio.run(main(module))
+    asyncio.run(main(pages.imported("fastapi_lock.py", own_server.url)))
 
 
 @needs_cancel
@@ -107,11 +90,10 @@ def test_a_dependency_with_function_scope_turns_a_loss_into_503(own_server: Serv
             assert not own_server.admin().exists("lock:report")
         await module.redis.aclose()
 
-    with imported("fastapi_lock", own_server) as module:
-        asyncio.run(main(module))
+    asyncio.run(main(pages.imported("fastapi_lock.py", own_server.url)))
 
 
-# ---- cache stampede, long job, scheduled job ----
+# ---- cache stampede, scheduled job ----
 
 
 @pytest.mark.slow
@@ -130,37 +112,16 @@ def test_each_process_takes_the_lock_of_a_missing_value_once(own_server: Server)
         await module.main()
         assert aioredlock_c.stats(module.redis)["acquired"] == 1
 
-    with imported("cache", own_server) as module:
-        asyncio.run(main(module))
-
-
-@pytest.mark.slow
-@needs_cancel
-def test_a_long_job_stops_when_its_lock_is_lost(own_server: Server, programs: Programs) -> None:
-    job = programs.recipe("long_job.py")
-    eventually(lambda: job.lines, 20)
-    own_server.admin().set("lock:import-orders", "somebody else")
-    assert job.wait() == 1
-    assert re.match("stopped: .*'lock:import-orders'.*somebody else", job.lines[-1])
-
-
-@needs_cancel
-def test_a_long_job_ends_on_sigterm_and_frees_its_lock(own_server: Server, programs: Programs) -> None:
-    job = programs.recipe("long_job.py")
-    eventually(lambda: job.lines, 20)
-    job.process.send_signal(signal.SIGTERM)
-    assert job.wait() == 1
-    assert job.lines[-1] == "stopped by SIGTERM"
-    assert not own_server.admin().exists("lock:import-orders")
+    asyncio.run(main(pages.imported("cache.py", own_server.url)))
 
 
 @pytest.mark.wall_clock
 @needs_cancel
 def test_a_cron_job_that_hangs_ends_and_frees_its_lock(own_server: Server) -> None:
-    with imported("cron", own_server) as module:
-        module.JOB_TIMEOUT = 0.05
-        with pytest.raises(TimeoutError):
-            asyncio.run(module.main())
+    module = pages.imported("cron.py", own_server.url)
+    module.JOB_TIMEOUT = 0.05
+    with pytest.raises(TimeoutError):
+        asyncio.run(module.main())
     assert not own_server.admin().exists("lock:nightly", "nightly:done")
 
 
@@ -168,10 +129,10 @@ def test_a_cron_job_that_hangs_ends_and_frees_its_lock(own_server: Server) -> No
 @needs_cancel
 def test_a_cron_job_does_not_wait_forever(own_server: Server) -> None:
     own_server.admin().set("lock:nightly", "another machine")
-    with imported("cron", own_server) as module:
-        module.WAIT_TIMEOUT = 0.05
-        with pytest.raises(LockNotAcquiredError):
-            asyncio.run(module.main())
+    module = pages.imported("cron.py", own_server.url)
+    module.WAIT_TIMEOUT = 0.05
+    with pytest.raises(LockNotAcquiredError):
+        asyncio.run(module.main())
 
 
 @pytest.mark.slow
@@ -196,13 +157,13 @@ def test_a_cron_job_that_crashed_is_done_by_the_next_machine(own_server: Server,
     assert second.lines == ["working"]
 
 
-def test_every_recipe_is_on_a_page_and_tested() -> None:
-    pages = "".join(page.read_text() for page in RECIPES.parent.glob("*.rst"))
+def test_every_file_of_the_manual_is_tested() -> None:
     tests = "".join(test.read_text() for test in Path(__file__).parents[1].rglob("test_*.py"))
-    for recipe in RECIPES.rglob("*.py"):
-        assert f"recipes/{recipe.relative_to(RECIPES).as_posix()}" in pages
-        uses = rf'["/]{recipe.stem}(\.py)?"|(\nimport |from shop(\.| import .*)){recipe.stem}'
-        assert re.search(uses, tests), recipe
+    for name in pages.files():
+        stem = Path(name).stem
+        assert re.search(rf'["/]{stem}(\.py)?"|\n(import |from |from shop(\.| import .*)){stem}\b', tests), (
+            name
+        )
 
 
 # ---- monitoring ----
@@ -223,9 +184,9 @@ def test_prometheus_gets_histograms_and_counters(own_server: Server) -> None:
         await module.redis.aclose()
         return metrics
 
-    with imported("prometheus", own_server) as module:
-        metrics = asyncio.run(main(module))
-        module.stop_watching()
+    module = pages.imported("prometheus.py", own_server.url)
+    metrics = asyncio.run(main(module))
+    module.stop_watching()
     assert 'lock_wait_seconds_count{kind="lock:report",outcome="acquired"} 1.0' in metrics
     assert 'lock_hold_seconds_count{kind="lock:report",outcome="released"} 1.0' in metrics
     assert 'lock_hold_seconds_count{kind="lock:user",outcome="released"} 2.0' in metrics

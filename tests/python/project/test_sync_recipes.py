@@ -7,7 +7,6 @@ import psutil
 import pytest
 from support import fixtures
 from support.exclusion import assert_exclusive
-from support.recipes import RECIPES
 from support.waiting import eventually
 
 own_server, programs = fixtures.own_server, fixtures.programs
@@ -83,14 +82,14 @@ def pause(event):
 watch_locks(pause)
 exec(source)
 """
-LOCK_ORDER = (RECIPES / "lock_order.py").read_text()
 
 
 @pytest.mark.slow
 def test_sorted_locks_do_not_deadlock(own_server, programs):
-    first = programs.script(PAUSED, LOCK_ORDER, "30", "east", "west")
+    source = programs.source_of("lock_order.py")
+    first = programs.script(PAUSED, source, "30", "east", "west")
     eventually(lambda: first.lines, 30)
-    second = programs.script(PAUSED, LOCK_ORDER, "30", "west", "east")
+    second = programs.script(PAUSED, source, "30", "west", "east")
     eventually(lambda: second.lines or own_server.admin().exists("lock:east:arl-queue"), 30)
     assert second.lines == []  # it holds nothing while it waits
     assert (first.wait(), second.wait()) == (0, 0)
@@ -101,7 +100,7 @@ def test_sorted_locks_do_not_deadlock(own_server, programs):
 @pytest.mark.slow
 @pytest.mark.wall_clock
 def test_unsorted_locks_deadlock_until_one_wait_times_out(own_server, programs):
-    unsorted = LOCK_ORDER.replace("sorted({source, target})", "(source, target)")
+    unsorted = programs.source_of("lock_order.py").replace("sorted({source, target})", "(source, target)")
     patient = programs.script(PAUSED, unsorted, "60", "east", "west")
     impatient = programs.script(PAUSED, unsorted, "0.2", "west", "east")
     eventually(lambda: patient.lines and impatient.lines, 30)

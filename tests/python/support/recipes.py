@@ -1,4 +1,4 @@
-"""Run the programs of docs/recipes in processes of their own."""
+"""Run the files of the manual's examples in processes of their own."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+from support import pages
 from support.programs import environment
 
-RECIPES = Path(__file__).resolve().parents[3] / "docs/recipes"
+RECIPES = "recipes"  # the subfolder for the files of the manual
 
 
 class Program:
@@ -17,7 +18,7 @@ class Program:
 
     def __init__(self, arguments: tuple[str, ...], folder: Path, number: int, url: str) -> None:
         self._log = folder / f"{number}.log"
-        paths = os.pathsep.join([str(RECIPES), str(folder), environment()["PYTHONPATH"]])
+        paths = os.pathsep.join([str(folder), str(folder / RECIPES), environment()["PYTHONPATH"]])
         with self._log.open("w") as output:
             self.process = subprocess.Popen(
                 [sys.executable, *arguments],
@@ -44,18 +45,27 @@ class Program:
 
 
 class Programs:
-    """Starts programs in `folder`, with `url` as their REDIS_URL, and kills the remaining ones on `close()`."""
+    """Starts programs in `folder`, for the server at `url`, and kills the remaining ones on `close()`."""
 
     def __init__(self, folder: Path, url: str) -> None:
-        self._folder, self.url = folder, url
+        self._folder = folder
         self._started: list[Program] = []
+        self.use_server(url)
+
+    def use_server(self, url: str) -> None:
+        """Write the URL into the recipes. A test's own programs find it in REDIS_URL."""
+        self._url = url
+        pages.write_files(self._folder / RECIPES, url)
+
+    def source_of(self, name: str) -> str:
+        return (self._folder / RECIPES / name).read_text(encoding="utf-8")
 
     def python(self, *arguments: str) -> Program:
-        self._started.append(Program(arguments, self._folder, len(self._started), self.url))
+        self._started.append(Program(arguments, self._folder, len(self._started), self._url))
         return self._started[-1]
 
     def recipe(self, name: str, *arguments: str) -> Program:
-        return self.python("-W", "error", str(RECIPES / name), *arguments)
+        return self.python("-W", "error", str(self._folder / RECIPES / name), *arguments)
 
     def script(self, source: str, *arguments: str) -> Program:
         return self.python("-W", "error", "-c", source, *arguments)

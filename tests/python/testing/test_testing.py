@@ -1,14 +1,12 @@
-"""`aioredlock_c.testing`: the examples of its documentation page, and the behaviour that they rely on."""
+"""`aioredlock_c.testing`: the examples of its pages in the manual, and the behaviour that they rely on."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import os
-import re
 import subprocess
 import sys
-import textwrap
 import threading
 import time
 from collections.abc import Iterator
@@ -20,6 +18,7 @@ import pytest
 import redis.exceptions
 import valkey.exceptions
 from conftest import Run
+from support import pages
 from support.clients import Client, value_of
 from support.exclusion import assert_exclusive
 from support.servers import Server
@@ -27,8 +26,6 @@ from support.waiting import aeventually, iterations
 
 import aioredlock_c.testing
 from aioredlock_c import LockLostError, LockNotAcquiredError, Redisson, _core, aclose, stats, sync
-
-ROOT = Path(__file__).resolve().parents[3]
 
 # Runs coroutine functions, as pytest-asyncio does it.
 CONFTEST = """
@@ -57,24 +54,23 @@ def takes_no_real_time(seconds: float = 5.0) -> Iterator[None]:
 
 
 @pytest.mark.slow
-def test_the_examples_of_the_page(tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "testing.rst").read_text()
-    blocks = re.findall(r"\.\. code-block:: python\n\n((?:   .*\n|\n)+)", page)
-    (tmp_path / "test_page.py").write_text("".join(textwrap.dedent(block) for block in blocks))
+def test_the_examples_of_the_manual(any_server: Server, tmp_path: Path) -> None:
+    source = pages.redirected(pages.pytest_file(), any_server.url)
+    (tmp_path / "test_page.py").write_text(source, encoding="utf-8")
     (tmp_path / "conftest.py").write_text(CONFTEST)
     # on_lost="cancel" needs Python 3.11.
     skipped = ["--deselect", "test_page.py::test_lost_in_mid_work"] if sys.version_info < (3, 11) else []
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-W", "error", *skipped]
     done = subprocess.run(
         [*command, str(tmp_path)],
-        env={**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        env={**os.environ, "PYTHONPATH": str(pages.ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         cwd=tmp_path,
         capture_output=True,
         text=True,
         timeout=60,
     )
     assert done.returncode == 0, done.stdout
-    assert f"{len(re.findall('async def test_', page)) - len(skipped) // 2} passed" in done.stdout
+    assert f"{source.count('def test_') - len(skipped) // 2} passed" in done.stdout
 
 
 # ---- busy ----
