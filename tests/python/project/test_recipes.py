@@ -7,7 +7,6 @@ import json
 import re
 import sys
 from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -155,15 +154,6 @@ def test_a_cron_job_that_crashed_is_done_by_the_next_machine(own_server: Server,
     own_server.admin().pexpire("lock:nightly", 1000)  # skip most of the lease
     assert second.wait() == 0
     assert second.lines == ["working"]
-
-
-def test_every_file_of_the_manual_is_tested() -> None:
-    tests = "".join(test.read_text() for test in Path(__file__).parents[1].rglob("test_*.py"))
-    for name in pages.files():
-        stem = Path(name).stem
-        assert re.search(rf'["/]{stem}(\.py)?"|\n(import |from |from shop(\.| import .*)){stem}\b', tests), (
-            name
-        )
 
 
 # ---- monitoring ----

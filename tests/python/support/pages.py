@@ -38,6 +38,7 @@ class Block:
     page: str
     anchor: str  # of the heading above it
     code: str
+    output: str  # the text block directly below it, if there is one
 
     @property
     def section(self) -> str:
@@ -94,10 +95,11 @@ class Page:
             yield heading.text
 
     def blocks(self, language: str) -> Iterator[Block]:
-        for line, token, _ in self._find("fence"):
+        for line, token, following in self._find("fence"):
             if token.info.strip() == language:
                 anchors = ["", *(heading.anchor for heading in self.headings if heading.line < line)]
-                yield Block(self.path, anchors[-1], token.content)
+                output = "".join(below.content for below in following[:1] if below.info.strip() == "text")
+                yield Block(self.path, anchors[-1], token.content, output)
 
     def list_items(self) -> list[str]:
         """Return the Markdown of each list item's first paragraph, on one line."""
@@ -150,7 +152,7 @@ def snippets() -> list[Block]:
 
 
 def files() -> dict[str, Block]:
-    """Return the examples that have a file name, by that name. The blocks of each file are joined."""
+    """Return the examples that have a file name, by that name. The blocks and outputs of each file are joined."""
     found: dict[str, Block] = {}
     for block in _python_blocks():
         if not block.file or _is_pytest_code(block):
@@ -159,14 +161,16 @@ def files() -> dict[str, Block]:
         assert first.page == block.page, f"{first.page} and {block.page} both have a file {block.file}"
         if first is not block:
             code = block.code.partition("\n")[2].lstrip("\n")
-            found[block.file] = replace(first, code=f"{first.code}\n\n{code}")
+            found[block.file] = replace(
+                first, code=f"{first.code}\n\n{code}", output=first.output + block.output
+            )
     return found
 
 
 def redirected(code: str, url: str) -> str:
     """Point an example at a test's server. It must not be able to reach a server of the developer."""
     code = re.sub(r"redis://localhost(?=[\"'/])", url.removesuffix("/0"), code)
-    left = re.search(r"localhost|\b(Redis|Valkey)\((?!host=)", code)
+    left = re.search(r"localhost|REDIS_URL|\b(Redis|Valkey)\((?!host=)", code)
     assert not left, f'{left[0]!r} is not redirected: write from_url("redis://localhost") in\n{code}'
     return code
 
