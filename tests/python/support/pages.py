@@ -101,6 +101,15 @@ class Page:
                 output = "".join(below.content for below in following[:1] if below.info.strip() == "text")
                 yield Block(self.path, anchors[-1], token.content, output)
 
+    def links(self) -> Iterator[tuple[int, str]]:
+        """Yield the line number and the target of each link and image."""
+        for line, token, _ in self._find("inline"):
+            for part in self._inline(token):
+                if part.type in ("softbreak", "hardbreak"):
+                    line += 1
+                elif part.type in ("link_open", "image"):
+                    yield line, str(part.attrGet("href") or part.attrGet("src") or "")
+
     def list_items(self) -> list[str]:
         """Return the Markdown of each list item's first paragraph, on one line."""
         return [" ".join(following[1].content.split()) for _, _, following in self._find("list_item_open")]
