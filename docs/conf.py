@@ -23,6 +23,8 @@ release = version = aioredlock_c.__version__
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 default_role = "code"  # docstrings use single backticks, which read better in help()
 nitpicky = True
+exclude_patterns = ["README.md"]  # index.rst includes it
+myst_heading_anchors = 4
 smartquotes_action = "D"  # only dashes: Sphinx writes "--" after the name of a parameter
 
 # The build is offline, so it cannot link to the documentation of Python's built-in exceptions.
@@ -144,7 +146,12 @@ def add_links(app: object, what: str, name: str, value: object, options: object,
     lines[:] = NAME.sub(replace, "\n".join(lines)).split("\n")
 
 
+def link_changelog(app: Sphinx, page: str, source: list[str]) -> None:
+    source[0] = source[0].replace("](../../CHANGELOG.md", "](/changelog.md")
+
+
 def setup(app: Sphinx) -> None:
+    app.connect("source-read", link_changelog)
     app.connect("source-read", lambda *_: first_use.clear())
     app.connect("autodoc-process-docstring", shorten, priority=400)  # napoleon has 500
     app.connect("autodoc-process-docstring", add_links, priority=600)

@@ -14,8 +14,7 @@ import pytest
 import aioredlock_c
 from aioredlock_c import base, exceptions, holders, sync, testing
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
-PAGES = ("api-asyncio", "api-sync", "api-testing", "exceptions")
+PAGES = sorted((Path(__file__).resolve().parents[2] / "docs" / "api").glob("*.rst"))
 MODULES = (aioredlock_c, sync, testing, exceptions, holders, base)
 
 CONTEXT_MANAGER = ("__enter__", "__exit__", "__aenter__", "__aexit__")
@@ -115,7 +114,7 @@ def names_in_reference() -> set[str]:
     directive = r"^( *)\.\. (?:auto|py:)(\w+):: ([\w.]+).*((?:\n {12,}\w+$)*)"
     for page in PAGES:
         module = cls = ""
-        text = (DOCS / f"{page}.rst").read_text(encoding="utf-8")
+        text = page.read_text(encoding="utf-8")
         for indent, kind, first, others in re.findall(directive, text, re.MULTILINE):
             if kind.endswith("module"):
                 module = first
