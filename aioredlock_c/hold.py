@@ -46,8 +46,8 @@ class Hold(Handle):
     async def release(self) -> None:
         """Release this acquisition.
 
-        A key is released on the server when its last level of re-entry ends. The release continues if the call is
-        cancelled.
+        A key that was re-entered stays held on the server until all of its acquisitions have been released. The release
+        continues if the call is cancelled.
 
         Raises:
             LockError: This acquisition has already been released.

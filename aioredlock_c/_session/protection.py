@@ -95,21 +95,22 @@ _protected: WeakKeys[object, Protection] = WeakKeys()
 def protect_locks(redis: Client, *, replicas: SupportsIndex, grace: Seconds = 10.0) -> None:
     """Preserve the mutual exclusion of a client's locks through a failover or a restart of the server.
 
-    The cost is availability: no lock is granted for `grace` seconds after each failover or restart, after the first
-    use of a server, and with `replicas` above 0 after a replica has connected. Call this before the client's first
-    acquisition, with the same values in every process. It applies to all clients that share the connection pool, does
-    no I/O, and has no effect on fakeredis or `testing.server()`.
+    The cost is availability. No lock is granted for `grace` seconds after each failover or restart, and after the first
+    use of a server. If `replicas` is above 0, the same applies after a replica has connected.
+
+    Call this function before the client's first acquisition, with the same values in every process. It applies to all
+    clients that share the connection pool, does no I/O, and has no effect on fakeredis or `testing.server()`.
 
     A protected client cannot be used with `ReadWriteLock` or `acquire(token=...)`. If its address leads to several
     shards, as that of a serverless cluster does, acquiring raises the client's `ResponseError`.
 
     Args:
         redis: An asyncio or a synchronous client.
-        replicas: The number of replicas that must acknowledge each grant and renewal, from 0 to 1000. Use `n // 2` for
-            `n` servers, counting the primary and unreachable servers. Zero protects against restarts, and against
-            failovers in which the primary has died and stays down.
-        grace: The grace period, from 0.05 to 1e9 seconds. It is also the longest that a holder keeps a lock without
-            reaching the server.
+        replicas: The number of replicas that must acknowledge each grant and renewal, from 0 to 1000. Use `n // 2`,
+            where `n` is the number of servers, including the primary and any that are unreachable. Zero protects
+            against restarts, and against failovers in which the primary has died and stays down.
+        grace: The grace period, from 0.05 to 1e9 seconds. A holder that cannot reach the server loses its lock after at
+            most this time.
 
     Raises:
         TypeError: The client is a `Relay` or is not supported, or an argument has the wrong type.

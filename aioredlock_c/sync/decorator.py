@@ -83,9 +83,9 @@ def locked(
         @locked(client, "lock:user:{user_id}")
         def refresh(user_id): ...
 
-    The lock is not reentrant. A call raises `LockNotAcquiredError` if the wait ends first, `LockLostError` if the lease
-    was lost, and `TypeError` if a field of `key` would be formatted differently in each process, as a memory address or
-    a set would.
+    The lock is not reentrant. A call raises `LockNotAcquiredError` if the wait ends first, and `LockLostError` if the
+    lease was lost. It raises `TypeError` if a field of `key` has a value whose text differs between processes, such as
+    a set or an object that is shown with its memory address.
 
     Args:
         redis: A synchronous client, or a function without parameters that returns one. The function runs on each call.
@@ -95,11 +95,13 @@ def locked(
             attempt, or waits for `blocking_timeout` if that is set. An unavailable server still raises.
         default: The return value of a skipped call.
         at_least: The minimum time between the starts of two calls, from 0.05 to 1e9 seconds, like ShedLock's
-            `lockAtLeastFor`. Until it has passed, the lock counts as in use for other calls with `at_least`, even if
-            this one has returned, raised or been killed. The call itself is not delayed. `None` or 0 sets no minimum.
-        limit: The number of calls with the same key that may run at once, from 1 to 10**9. Each call then holds a
-            permit of the `Semaphore` of that name, even with `limit=1`, so calls without `limit` are not excluded.
-            `skip` applies if all permits are in use, and `on_lost` receives the permit. `None` uses a `Lock`.
+            `lockAtLeastFor`. For this time after a call has started, other calls with `at_least` treat the lock as in
+            use, even if the first call has returned, raised or been killed. The first call still returns as soon as the
+            function does. `None` or 0 sets no minimum.
+        limit: The number of calls with the same key that may run at once, from 1 to 10**9. `None` uses a `Lock`. With
+            any number, even 1, each call holds a permit of the `Semaphore` of that name instead, so calls with and
+            without `limit` do not exclude each other. `skip` then applies if all permits are in use, and `on_lost`
+            receives the permit. Added in 0.5.
         **options: Keyword arguments for the `Lock` or `Semaphore`, such as `lease`, `blocking_timeout` and `on_lost`.
 
     Returns:
