@@ -1,17 +1,25 @@
-"""The Sphinx configuration. `make docs` builds the manual and treats warnings as errors."""
+"""The Sphinx configuration. `make docs` builds the manual and treats warnings as errors.
+
+The pages are written for a Git host and contain no directives, so the hooks below add what the HTML needs.
+"""
 
 from __future__ import annotations
 
-import pathlib
+import inspect
 import re
+import shutil
 import sys
+from pathlib import Path
 
 from sphinx.application import Sphinx
+from sphinx.domains.python import PythonDomain
+from sphinx.util.inspect import stringify_signature
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+DOCS = Path(__file__).resolve().parent
+CHANGELOG = DOCS.parent / "CHANGELOG.md"
 
 # The extension of an editable build lies in the clone; an installed package is found without this line.
-sys.path.insert(0, str(ROOT))
+sys.path.insert(0, str(DOCS.parent))
 
 import aioredlock_c.sync  # noqa: E402 - found by the line above
 
@@ -21,137 +29,162 @@ copyright = "2026, The aioredlock_c authors"
 release = version = aioredlock_c.__version__
 
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
+root_doc = "README"
+myst_heading_anchors = 6
 default_role = "code"  # docstrings use single backticks, which read better in help()
-nitpicky = True
-exclude_patterns = ["README.md"]  # index.rst includes it
-myst_heading_anchors = 4
 smartquotes_action = "D"  # only dashes: Sphinx writes "--" after the name of a parameter
 
-# The build is offline, so it cannot link to the documentation of Python's built-in exceptions.
-nitpick_ignore = [("py:exc", name) for name in ("RuntimeError", "TimeoutError", "TypeError", "ValueError")]
+# The build is offline, so it cannot link to the documentation of Python or redis-py. Any other unknown name, such as a
+# private type in a signature, is a warning.
+nitpicky = True
+nitpick_ignore_regex = [
+    ("py:.*", r"(Runtime|Timeout|Type|Value)Error|Self|(asyncio|redis\.asyncio|uuid)\..*")
+]
 
-# The annotations use private aliases, so the docstrings describe the types instead.
-autodoc_typehints = "none"
+autodoc_typehints = "none"  # `add_types` shows them, without the overloads
 autodoc_inherit_docstrings = False  # never show redis-py's text as ours
 napoleon_attr_annotations = False
 napoleon_use_param = False
-python_maximum_signature_line_length = 100
+python_maximum_signature_line_length = 80
 toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_static_path = ["_static"]
-html_css_files = ["tables.css"]
+html_css_files = ["phone.css"]
 html_title = f"aioredlock_c {release}"
+html_copy_source = False
 
 
-# Each docstring is complete, for help(). The hooks below remove the repetition from the HTML, and add links.
+# ---- the Markdown pages ----
 
-SYNC = "aioredlock_c.sync."
-ARGUMENT = re.compile(r"^    (\w+): .*\n(?:        .*\n)*", re.MULTILINE)
-MIN_SHARED_WORDS = 12  # a shorter description is quicker to read again than to look up
-DURATIONS = re.compile(
-    r" ?Durations\sare\sseconds\s[^.]+\sobjects\.(?=\n\n)|(?<=\n)Durations are seconds [^.]+\. "
+API_PAGES = ["api/asyncio", "api/sync", "api/testing", "api/exceptions", "api/types"]
+API_NOTE = """
+```{seealso}
+The [](/api/asyncio.rst), the [](/api/sync.rst) and the [](/api/testing.rst) describe every class, method and argument.
+```
+"""
+CODE_OR_LINK = re.compile(
+    r"(?P<code>`+).+?(?P=code)|\[(?P<label>[^][]*)\]\((?P<path>[\w.][\w./-]*)(?P<anchor>#[\w-]+)?\)",
+    re.DOTALL,
 )
-STATED_ONCE = (  # the API pages say this at their top
-    r"    TypeError: (An argument has the wrong type, or the|The) client is not supported\.\n",
-    r"    TypeError: `\w+` is not a (duration|`str`, `bytes`, `int` or `uuid.UUID`)\.\n",
-    r"    ValueError: (An argument|`\w+`|`\w+` or `\w+`) is out of range\.\n",
-    r"    ValueError: `blocking_timeout` is negative\.\n",
-    r"    RedisError: The server is unavailable or (returned an error|denied a command)\.\n",
-    r"    RedisError: The server returned an error, or was unavailable (until|beyond) [^.]+\.\n",
-)
-# A guide has the examples and explanations of these, and the reference links to it.
-WITH_A_GUIDE = {
-    f"aioredlock_c.{name}"
-    for name in ("RLock", "MultiLock", "ReadWriteLock", "Semaphore", "locked", "Relay", "protect_locks")
-}
-DESCRIPTION = re.compile(r"(?<=\n\n).*?(?=^Args:$)", re.DOTALL | re.MULTILINE)
-CALLBACK = re.compile(r"`on_lost\((?!lock)\w+, error\)`")
-# A name that follows "redis-py's" or "aioredlock-py's" is that library's class.
-NAME = re.compile(r"(-py's\s(?:\w+\s)?)?(?<!`)`(\w+)(\(\))?`(?!`)")
-
-first_use: dict[str, str] = {}  # each description on the current page, and the object that has it first
 
 
-def link_to(name: str) -> str:
-    return f":py:obj:`{name.removeprefix('aioredlock_c.')} <{name}>`"
-
-
-def summary_of(text: str) -> str:
-    return text.partition("\n\n")[0].strip()
-
-
-def section_of(text: str, title: str) -> str:
-    found = re.search(rf"^{title}:\n(?:    .*\n)+", text, re.MULTILINE)
-    return found[0] if found else ""
-
-
-def share_arguments(name: str, section: str) -> str:
-    """Replace the descriptions that the page already has with links. A description that differs always stays."""
-    own, shared = "Args:\n", {}
-    for entry in ARGUMENT.finditer(section):
-        words = CALLBACK.sub("`on_lost(lock, error)`", entry[0]).split()
-        first = first_use.setdefault(" ".join(words), name)
-        if first == name or len(words) < MIN_SHARED_WORDS:
-            own += entry[0]
-        elif call := CALLBACK.search(entry[0]):
-            own += f"    {entry[1]}: As for {link_to(first)}, but called as {call[0]}.\n"
-        else:
-            shared.setdefault(first, []).append(entry[1])
-    own += ARGUMENT.sub("", section.removeprefix("Args:\n"))  # **options
-    return own + "".join(
-        f"    {', '.join(each)}: As for {link_to(first)}.\n" for first, each in shared.items()
+def toctrees(index: str) -> str:
+    """Return a sidebar section for each `##` section of docs/README.md, with the pages that its list links to."""
+    sections = {
+        title: re.findall(r"^- \[.*?\]\((\w+/[\w-]+)\.md\)", body, re.MULTILINE)
+        for title, _, body in (section.partition("\n") for section in index.split("\n## ")[1:])
+    }
+    sections["Reference"] += [*API_PAGES, "changelog"]
+    return "".join(
+        "\n".join(["\n```{toctree}", f":caption: {title}", ":hidden:", *pages, "```\n"])
+        for title, pages in sections.items()
     )
 
 
-def shorten(app: object, what: str, name: str, value: object, options: object, lines: list[str]) -> None:
-    """Shorten a docstring before napoleon converts its sections."""
-    if what not in ("class", "function", "method"):
-        return
-    text = DURATIONS.sub("", "\n".join(lines) + "\n")
-    if name in WITH_A_GUIDE:
-        text = DESCRIPTION.sub("", text, count=1)
-    if name.startswith(SYNC):
-        counterpart = name.replace(SYNC, "aioredlock_c.")
-        text = f"{summary_of(text)} :py:obj:`Details <{counterpart}>`\n\n{section_of(text, 'Attributes')}"
-    elif ".do_" in name:  # redis-py's extension points
-        text = f"{summary_of(text)}\n"
-    elif (first := first_use.setdefault(text, name)) != name:
-        text = f"The same as {link_to(first)}.\n"
-    elif arguments := section_of(text, "Args"):
-        text = text.replace(arguments, share_arguments(name, arguments))
-    text = re.sub("|".join(STATED_ONCE), "", text)
-    lines[:] = re.sub(r"\nRaises:\n(?!    )", "", text).split("\n")
+def convert_links(text: str, folder: Path) -> str:
+    """Convert the links that are relative to `folder`. Those that leave the manual become downloads or plain text."""
+
+    def convert(link: re.Match[str]) -> str:
+        if link["code"]:
+            return link[0]
+        label, target, anchor = link["label"], (folder / link["path"]).resolve(), link["anchor"] or ""
+        if target == CHANGELOG:
+            target = DOCS / "changelog.md"
+        if not target.exists():
+            return link[0]  # MyST warns of it
+        if target.is_dir():
+            return label
+        if target.is_relative_to(DOCS):
+            return f"[{label}](/{target.relative_to(DOCS).as_posix()}{anchor})"
+        return f"[{label}](path:/../{target.relative_to(DOCS.parent).as_posix()})"
+
+    return CODE_OR_LINK.sub(convert, text)
 
 
-def add_links(app: object, what: str, name: str, value: object, options: object, lines: list[str]) -> None:
-    """Turn the names of the package's classes and functions into links."""
+def prepare_page(app: Sphinx, page: str, source: list[str]) -> None:
+    path, text = Path(app.env.doc2path(page)), source[0]
+    if page == "README":
+        text += toctrees(text)
+    elif page == "changelog":
+        app.env.note_dependency(str(CHANGELOG))
+        path, text = CHANGELOG, CHANGELOG.read_text(encoding="utf-8")
+    elif page == "reference/api":
+        text = text.replace("\n", f"\n{API_NOTE}", 1)  # below the title
+    source[0] = convert_links(text, path.parent)
 
-    def replace(found: re.Match[str]) -> str:
-        target = found[2]
-        # `locked()` may be the decorator or a method.
+
+def copy_front_page(app: Sphinx, error: Exception | None) -> None:
+    if error is None and app.builder.name == "html":
+        shutil.copy(app.outdir / "README.html", app.outdir / "index.html")
+
+
+# ---- the API pages ----
+
+SYNC = "aioredlock_c.sync"
+
+# Sphinx 8.1, the last for Python 3.10, would not link an annotation to its entry in docs/api/types.rst.
+PythonDomain.object_types["type"].roles += ("class",)
+
+# What signatures show for the annotations that docs/api/types.rst does not define.
+SHOWN_TYPES = {
+    "_arguments.Seconds": "Seconds",
+    "_AsyncDecorator[object]": "Callable",
+    "_SyncDecorator[object]": "Callable",
+    "_Locked": "bool | Awaitable[bool]",
+    "Client": "AsyncClient | SyncClient",
+    "Iterator[Server]": "ContextManager[Server]",
+    "Key": "str | Callable[..., LockName]",
+    "Redis": "redis.asyncio.Redis",
+    "SupportsIndex": "int",
+    "Unpack[_AsyncOptions]": "Any",
+    "Unpack[_SyncOptions]": "Any",
+}
+SHOWN_TYPE = re.compile(rf"\b({'|'.join(map(re.escape, SHOWN_TYPES))})(?!\w)")
+
+
+def add_types(
+    app: Sphinx,
+    what: str,
+    name: str,
+    value: object,
+    options: object,
+    arguments: str | None,
+    result: str | None,
+) -> tuple[str, str] | None:
+    """Return a signature with its annotations as written, because autodoc would expand them to private names."""
+    function = value.__init__ if what == "class" else value
+    # The pages give the signatures of C methods, and an empty one for a class that users do not create.
+    if not inspect.isfunction(function) or (what == "class" and arguments == "()"):
+        return None
+    signature = inspect.signature(function)
+    signature = signature.replace(
+        parameters=[each for each in signature.parameters.values() if each.name != "self"]
+    )
+    text = stringify_signature(signature, show_return_annotation=what != "class")
+    arguments, _, result = SHOWN_TYPE.sub(lambda found: SHOWN_TYPES[found[0]], text).partition(" -> ")
+    return arguments, result
+
+
+def link_names(app: Sphinx, what: str, name: str, value: object, options: object, lines: list[str]) -> None:
+    """Turn the names of the package's classes and functions in a docstring into links."""
+
+    def link(found: re.Match[str]) -> str:
+        # "redis-py's `Lock`" is that library's class, and `locked()` may be the decorator or a method.
         if (
             found[1]
-            or target not in aioredlock_c.__all__
-            or target == "locked"
-            or name.endswith(f".{target}")
+            or found[2] not in aioredlock_c.__all__
+            or found[2] in ("locked", name.rpartition(".")[2])
         ):
             return found[0]
-        is_sync = (
-            name.startswith(SYNC) and getattr(aioredlock_c.sync, target).__module__ == "aioredlock_c.sync"
-        )
-        prefix = SYNC if is_sync else "aioredlock_c."
-        return f":py:obj:`{target}{found[3] or ''} <{prefix}{target}>`"
+        is_sync = name.startswith(f"{SYNC}.") and getattr(aioredlock_c.sync, found[2]).__module__ == SYNC
+        return f":py:obj:`{found[2]}{found[3] or ''} <{SYNC if is_sync else project}.{found[2]}>`"
 
-    lines[:] = NAME.sub(replace, "\n".join(lines)).split("\n")
-
-
-def link_changelog(app: Sphinx, page: str, source: list[str]) -> None:
-    source[0] = source[0].replace("](../../CHANGELOG.md", "](/changelog.md")
+    lines[:] = re.sub(r"(-py's\s(?:\w+\s)?)?(?<!`)`(\w+)(\(\))?`(?!`)", link, "\n".join(lines)).split("\n")
 
 
 def setup(app: Sphinx) -> None:
-    app.connect("source-read", link_changelog)
-    app.connect("source-read", lambda *_: first_use.clear())
-    app.connect("autodoc-process-docstring", shorten, priority=400)  # napoleon has 500
-    app.connect("autodoc-process-docstring", add_links, priority=600)
+    app.connect("source-read", prepare_page)
+    app.connect("build-finished", copy_front_page)
+    app.connect("autodoc-process-signature", add_types)
+    app.connect("autodoc-process-docstring", link_names, priority=600)  # after napoleon, which has 500
