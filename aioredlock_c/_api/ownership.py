@@ -1,4 +1,4 @@
-"""Decide which of an object's acquisitions a call or an exit refers to. docs/guide/acquiring.md has the rules for users.
+"""Decide which of an object's acquisitions a call or an exit refers to. docs/reference/locks.md has the rules.
 
 An object has several acquisitions if it is a semaphore or reentrant. A `Lock` has several after a loss, until the
 former holder has finished. Every function takes the acquisitions oldest first. `callers` is the calling task or thread,

@@ -1,4 +1,4 @@
-"""What docs/recipes/integrations.md says about anyio, whose cancel scopes cancel a task again at every await."""
+"""Locks under anyio, whose cancel scopes cancel a task again at every await."""
 
 import sys
 import threading
