@@ -1,6 +1,6 @@
 """Download the sources of hiredis to vendor/hiredis, which git ignores.
 
-The package `hiredis` on PyPI contains them. `make dist` adds them to our source distribution.
+The package `hiredis` on PyPI contains them. `make sdist` adds them to our source distribution.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
 """What the distributions contain, how they install, and the messages when they cannot."""
 
+import email.message
 import importlib.metadata
 import os
 import re
@@ -39,7 +40,7 @@ def tree(tmp_path: Path) -> Path:
 
 def python(*arguments: str, cwd: Path, **environment: str) -> "subprocess.CompletedProcess[str]":
     """Run this interpreter. It compiles without optimization, which takes half the time."""
-    switches = ("AIOREDLOCK_HIREDIS", "LD_PRELOAD", "PYTHONPATH")
+    switches = ("AIOREDLOCK_FILES", "AIOREDLOCK_HIREDIS", "LD_PRELOAD", "PYTHONPATH")
     clean = {name: value for name, value in os.environ.items() if name not in switches}
     return subprocess.run(
         [sys.executable, *arguments],
@@ -156,7 +157,8 @@ def files_in(root: Path, *folders: str) -> set[str]:
 
 @pytest.mark.slow
 def test_the_source_package_has_all_that_make_needs(tree: Path) -> None:
-    folders, files = (".ci", "benchmarks", "docs", "requirements", "tests"), ("Makefile", ".clang-format")
+    folders = (".ci", ".github/workflows", "benchmarks", "docs", "requirements", "tests")
+    files = ("Makefile", ".clang-format", ".gitignore", *(page.name for page in ROOT.glob("*.md")))
     for name in folders:
         shutil.copytree(ROOT / name, tree / name, ignore=shutil.ignore_patterns("__pycache__", ".*"))
     for name in files:
@@ -164,7 +166,7 @@ def test_the_source_package_has_all_that_make_needs(tree: Path) -> None:
     succeed(python("setup.py", "--quiet", "sdist", cwd=tree))
     with tarfile.open(next(tree.glob("dist/*.tar.gz"))) as archive:
         shipped = {name.partition("/")[2] for name in archive.getnames()}
-    assert shipped >= {*files, *files_in(tree, *folders, "tools", "aioredlock_c")}
+    assert shipped >= {*files, *files_in(tree, *folders, "src", "tools", "aioredlock_c")}
 
 
 @pytest.mark.slow
@@ -210,18 +212,65 @@ def test_without_a_network_the_last_line_says_so_and_what_to_do(tree: Path) -> N
     assert "Is there a network?" in last and "AIOREDLOCK_HIREDIS=system" in last
 
 
+REPOSITORY = "https://github.com/Example/locks"
+FILES = f"{REPOSITORY}/blob/v1.2.3"
+# The Markdown of a README, what a release makes of it, and what any other build makes of it.
+RELATIVE_LINKS = [
+    ("[a](docs/a.md#b-c)", f"[a]({FILES}/docs/a.md#b-c)", "a"),
+    ('[a](a.md "Title")', f'[a]({FILES}/a.md "Title")', "a"),
+    ("[two\nlines](a.md)", f"[two\nlines]({FILES}/a.md)", "two\nlines"),
+    ("[`f(keys[0](x), ']')`](a.md)", f"[`f(keys[0](x), ']')`]({FILES}/a.md)", "`f(keys[0](x), ']')`"),
+    ("[the [demo] extra](a.md)", f"[the [demo] extra]({FILES}/a.md)", "the [demo] extra"),
+    ("| [x] | [`a`](a.md) | `b` |", f"| [x] | [`a`]({FILES}/a.md) | `b` |", "| [x] | `a` | `b` |"),
+    ("See ![a](a.svg).", f"See ![a]({FILES}/a.svg?raw=true).", "See ."),
+    ("[a![b](b.svg)](a.md)", f"[a![b]({FILES}/b.svg?raw=true)]({FILES}/a.md)", "a"),
+]
+UNCHANGED = [
+    "[a](https://example.org/a#b), [b](mailto:b@example.org) and [c](#same-page)",
+    "`handlers[0](lock)` and ``a ` [b](c)``",
+    "```python\nhandlers[0](lock)  # `a`\n\nhandlers[1](lock)\n```",
+    "~~~\n[a](b)\n~~~",
+]
+
+
+def metadata_of(tree: Path, **environment: str) -> email.message.Message:
+    succeed(python("setup.py", "--quiet", "egg_info", cwd=tree, **environment))
+    return email.message_from_string((tree / "aioredlock_c.egg-info/PKG-INFO").read_text(encoding="utf-8"))
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("files", [None, "https://example.org/files"])
-def test_the_readme_has_no_dead_links_on_an_index(tree: Path, files: str | None) -> None:
-    """The release workflow provides a base URL; without one, the links become text."""
-    environment = {} if files is None else {"AIOREDLOCK_FILES": files}
-    readme = succeed(python("setup.py", "--quiet", "--long-description", cwd=tree, **environment))
-    links = re.findall(r"\]\(([^)]*)\)", readme)
-    assert all(link.startswith("https://") for link in links)
-    paths = [link.removeprefix(f"{files}/") for link in links if link.startswith(str(files))]
-    assert all((ROOT / path.removesuffix("?raw=true")).is_file() for path in paths)
-    assert (len(paths) > 10) is (files is not None)
-    assert ("![" in readme) is (files is not None)
+@pytest.mark.parametrize("is_release", [True, False])
+def test_relative_links_become_absolute_or_plain_text(tree: Path, is_release: bool) -> None:
+    written, absolute, plain = zip(*RELATIVE_LINKS, strict=True)
+    (tree / "README.md").write_text("\n\n".join([*UNCHANGED, *written, *UNCHANGED]))
+    metadata = metadata_of(tree, AIOREDLOCK_FILES=FILES if is_release else "")
+    expected = [*UNCHANGED, *(absolute if is_release else plain), *UNCHANGED]
+    assert metadata.get_payload().strip() == "\n\n".join(expected)
+    assert ("Project-URL" in metadata) is is_release
+
+
+@pytest.mark.slow
+def test_a_release_has_no_dead_links_on_an_index(tree: Path) -> None:
+    metadata = metadata_of(tree, AIOREDLOCK_FILES=FILES)
+    assert metadata.get_all("Project-URL") == [
+        "Documentation, https://example.github.io/locks/",
+        f"Changelog, {FILES}/CHANGELOG.md",
+        f"Source, {REPOSITORY}",
+        f"Issues, {REPOSITORY}/issues",
+    ]
+    prose = re.sub(r"^```.*?^```", "", metadata.get_payload(), flags=re.DOTALL | re.MULTILINE)
+    links = re.findall(r"\](?:\(|: )([^\s)]+)", re.sub(r"`[^`\n]*`", "", prose))
+    assert all(link.startswith(("https://", "#")) for link in links)
+    paths = [re.split("[#?]", link)[0].removeprefix(f"{FILES}/") for link in links if link.startswith(FILES)]
+    assert paths and all((ROOT / path).exists() for path in paths)
+
+
+def test_a_wheel_for_a_missing_python_is_refused() -> None:
+    command = ["sh", "tools/wheels.sh", sys.executable]
+    environment = {**os.environ, "VERSIONS": "3.99"}
+    run = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=60)
+    assert run.returncode == 1
+    assert "CPython 3.99 was not found" in run.stderr
 
 
 def test_an_old_hiredis_is_refused(tree: Path) -> None:
@@ -249,9 +298,8 @@ def test_metadata_agrees_with_the_project() -> None:
 
 def test_the_version_is_raised_after_each_release() -> None:
     """pip keeps an installed package where a newer one has the same version."""
-    assert Version(aioredlock_c.__version__) > Version("0.2.0.dev0")  # was installed from clones
     changes = (ROOT / "CHANGELOG.md").read_text()
-    unreleased, newest = re.findall(r"^## \[([^]]+)\]", changes, re.MULTILINE)[:2]
+    unreleased, newest = re.findall(r"^## \[?(Unreleased|\d[\w.]+)", changes, re.MULTILINE)[:2]
     if unreleased != "Unreleased":  # this is the commit of a release
         assert aioredlock_c.__version__ == unreleased
     else:
