@@ -1,24 +1,32 @@
 # Publishes a tag like v1.2.3 to PyPI through trusted publishing, which needs no stored password.
+# A manual run builds and tests the same files, but publishes nothing. See docs/internals/releasing.md.
 name: Release
 
 on:
   push:
     tags: ["v*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
 
-env: # the base URL for the README's relative links on PyPI
+env: # setup.py derives the project's URLs and the README's links on PyPI from this
   AIOREDLOCK_FILES: https://github.com/${{ github.repository }}/blob/${{ github.ref_name }}
 
 jobs:
   source:
     runs-on: ubuntu-24.04
+    timeout-minutes: 10
     steps:
       - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
+        with:
+          python-version: "3.13"
       - name: Check that the tag matches the version
-        run: grep -qx "__version__ = \"${GITHUB_REF_NAME#v}\"" aioredlock_c/__init__.py
-      - run: make dist
+        if: github.ref_type == 'tag'
+        run: grep -x "__version__ = \"${GITHUB_REF_NAME#v}\"" aioredlock_c/__init__.py
+      - run: make sdist
+      - run: python -m pip install twine && python -m twine check --strict dist/*
       - uses: actions/upload-artifact@v7
         with:
           name: source
@@ -27,14 +35,19 @@ jobs:
   wheels:
     needs: source
     runs-on: ${{ matrix.system }}
+    timeout-minutes: 60
     strategy:
+      fail-fast: false # one run shows every platform that fails
       matrix:
         system: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel, windows-2025]
     steps:
       - uses: actions/download-artifact@v8
         with:
           name: source
-      - run: pipx run cibuildwheel==4.4.0 ./*.tar.gz
+      - uses: actions/setup-python@v7
+        with:
+          python-version: "3.13"
+      - run: python -m pip install cibuildwheel==4.4.0 && python -m cibuildwheel ./*.tar.gz
         shell: bash # PowerShell does not expand the pattern
       - uses: actions/upload-artifact@v7
         with:
@@ -42,6 +55,7 @@ jobs:
           path: wheelhouse/*.whl
 
   publish:
+    if: github.event_name == 'push'
     needs: wheels
     runs-on: ubuntu-24.04
     environment: pypi

@@ -26,7 +26,7 @@ jobs:
             3.14t
             3.15
             3.12
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: |
