@@ -8,9 +8,8 @@ from support.pages import ROOT, Page
 
 PAGE = Page("docs/operations/troubleshooting.md")
 TREES = [ast.parse(path.read_text()) for path in [ROOT / "setup.py", *(ROOT / "aioredlock_c").rglob("*.py")]]
-# A list item that explains messages begins with them: "`one`, `another` *or* `a third`: The cause".
-TERMS = [match[0] for item in PAGE.list_items() if (match := re.match(r"(`[^`]+`,?( \*?or\*?)? ?)+:", item))]
-QUOTES = [quote for term in TERMS for quote in re.findall("`(.+?)`", term)]
+CELLS = [row[0] for table in PAGE.tables("Message") for row in table[1:]]
+QUOTES = [quote for cell in CELLS for quote in re.findall("`(.+?)`", cell)]
 
 
 def python_strings(tree):

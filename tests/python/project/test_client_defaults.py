@@ -12,7 +12,6 @@ from aioredlock_c._queries.request import RETRY_TIMEOUT
 from aioredlock_c._transport.detect import pool_for, route_of
 
 PAGE = Page("docs/operations/outages.md")
-TEXT = " ".join(PAGE.text.split())
 HOST, PORT = "127.0.0.1", 1  # nothing connects
 URL = f"redis://{HOST}:{PORT}"
 MODULES = ["redis", "redis.asyncio", "valkey", "valkey.asyncio"]
@@ -26,6 +25,10 @@ def library_of(module_name):
     """Return the library's name, its major version, and the name of its client class."""
     name = module_name.partition(".")[0]
     return name, pytest.importorskip(name).__version__.partition(".")[0], name.title()
+
+
+def seconds_under(anchor):
+    return {float(figure) for figure in re.findall(r"(\d[\d.]*)\s+second", PAGE.text_under(anchor))}
 
 
 def documented_budgets(name, major):
@@ -55,7 +58,7 @@ def test_default_timeouts_and_retry_budgets(module_name):
         : len(routes)
     ]
     assert {(route.reply_timeout, route.connect_timeout) for route in routes} == {(5, 5 + 5 / 2)}
-    assert "both timeouts are 5 seconds" in TEXT
+    assert 5 in seconds_under("client-timeouts-and-retries")
 
 
 @pytest.mark.parametrize("module_name", MODULES)
@@ -74,5 +77,4 @@ def test_the_connect_timeout_follows_socket_timeout_only_before_redis_py_8(modul
 
 
 def test_the_limits_of_commands_that_use_the_pool():
-    assert f"the first attempt is limited to {queries.QUERY_TIMEOUT:g} seconds" in TEXT
-    assert f"the second to {RETRY_TIMEOUT:g} second" in TEXT
+    assert seconds_under("commands-that-use-the-clients-pool") == {queries.QUERY_TIMEOUT, RETRY_TIMEOUT}

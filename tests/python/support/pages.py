@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -110,23 +111,29 @@ class Page:
                 elif part.type in ("link_open", "image"):
                     yield line, str(part.attrGet("href") or part.attrGet("src") or "")
 
-    def list_items(self) -> list[str]:
-        """Return the Markdown of each list item's first paragraph, on one line."""
-        return [" ".join(following[1].content.split()) for _, _, following in self._find("list_item_open")]
+    def tables(self, *header: str) -> Iterator[list[list[str]]]:
+        """Yield the rows of each table whose header begins with these cells. The header is the first row."""
+        for _, _, following in self._find("table_open"):
+            rows: list[list[str]] = []
+            for token in itertools.takewhile(lambda token: token.type != "table_close", following):
+                if token.type == "tr_open":
+                    rows.append([])
+                elif token.type == "inline":
+                    rows[-1].append(token.content)
+            if tuple(rows[0][: len(header)]) == header:
+                yield rows
 
     def table(self, *header: str) -> list[list[str]]:
-        """Return the rows of the table whose header begins with these cells. The header is the first row."""
-        rows: list[list[str]] = []
-        for token in self._tokens:
-            if token.type == "table_open":
-                rows = []
-            elif token.type == "tr_open":
-                rows.append([])
-            elif token.type == "inline" and rows:
-                rows[-1].append(token.content)
-            elif token.type == "table_close" and tuple(rows[0][: len(header)]) == header:
-                return rows
+        """Return the first of `tables()`."""
+        for rows in self.tables(*header):
+            return rows
         raise LookupError(f"{self.path} has no table whose header begins with {header}")
+
+    def text_under(self, anchor: str) -> str:
+        """Return the Markdown between this heading and the next one."""
+        (start,) = (heading.line for heading in self.headings if heading.anchor == anchor)
+        end = next((heading.line - 1 for heading in self.headings if heading.line > start), None)
+        return "\n".join(self.text.splitlines()[start:end])
 
 
 def acl_commands(cluster: bool) -> list[str]:
