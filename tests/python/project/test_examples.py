@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from support import fixtures, pages
 from support.programs import run_clean
+from support.servers import HOST
 
 import aioredlock_c.sync
 
@@ -19,25 +20,31 @@ own_server = fixtures.own_server
 
 # A block is only compiled if it is directly under one of these headings and has one of the names that are listed there.
 COMPILED_ONLY = {
-    "docs/operations/clients.md#other-clients-relay": {"client"},
-    "docs/operations/failover.md#failover-and-restarts": {"sentinel"},
-    "docs/recipes/integrations.md#celery": {"app"},  # test_locked.py runs it
+    "docs/reference/custom-clients.md#other-clients-relay": {"client"},
+    # test_locked.py runs this one as a Celery task.
+    "docs/guide/decorator.md#combine-it-with-other-decorators": {"app", "transaction"},
+    # test_fastapi_recipes.py runs these two as dependencies.
+    "docs/recipes/fastapi.md#hold-a-lock-in-a-dependency": {"account_lock"},
+    "docs/recipes/fastapi.md#in-a-def-dependency": {"account_lock"},
 }
 # Each example starts a server and a process, so those of all other pages are in the slow tier.
-QUICK_PAGES = {"README.md", "docs/guide/quickstart.md", "docs/guide/acquiring.md", "docs/guide/leases.md"}
+QUICK_PAGES = {"README.md", "docs/guide/acquiring.md"}
+NEEDS_PYTHON_3_11 = re.compile(r'on_lost="cancel"|asyncio\.timeout\(')
+SHORT_TIME_LIMIT = re.compile(r"(socket_timeout|at_most)=")  # a stall of a second or two changes the output
 
 BUILTINS = set(dir(builtins)) - {"sentinel"}  # a variable in the examples, but a builtin since Python 3.15
-# A fragment may assume a client, the package's names, and these steps of an application.
+# A fragment may assume a client, the package's names, a database with transactions, and these steps of an application.
 STEPS = {"work", "prepare", "write", "read_order", "charge"}
-ASSUMED = {"redis", "asyncio", *aioredlock_c.__all__, *aioredlock_c.sync.__all__, *STEPS}
+ASSUMED = {"redis", "asyncio", "database", *aioredlock_c.__all__, *aioredlock_c.sync.__all__, *STEPS}
 
 ASYNCIO_PROGRAM = f"""
-import asyncio
+import asyncio, contextlib, types
 from redis.asyncio import Redis
 from aioredlock_c import *
 
 async def step(*arguments): pass
 {" = ".join(STEPS)} = step
+database = types.SimpleNamespace(transaction=contextlib.nullcontext)
 
 async def main():
     async with Redis.from_url("redis://localhost") as redis:
@@ -46,11 +53,13 @@ async def main():
 asyncio.run(main())
 """
 SYNC_PROGRAM = f"""
+import contextlib, types
 from redis import Redis
 from aioredlock_c.sync import *
 
 def step(*arguments): pass
 {" = ".join(STEPS)} = step
+database = types.SimpleNamespace(transaction=contextlib.nullcontext)
 
 def main():
     with Redis.from_url("redis://localhost") as redis:
@@ -58,9 +67,17 @@ def main():
 
 main()
 """
-# Runs example.py in a folder, from which it can import the manual's files.
-RUN_IN_FOLDER = """
+# Runs example.py in a folder, from which it can import the manual's files. Some examples create a client for a
+# host such as "node-1". They must not use it, so an attempt to look up its name ends the program.
+RUN_IN_FOLDER = f"""
 import os, runpy, sys
+
+def forbid_other_hosts(event, arguments):
+    if event == "socket.getaddrinfo" and arguments[0] != "{HOST}":
+        print("the example connects to", arguments[0], file=sys.stderr, flush=True)
+        os._exit(1)
+
+sys.addaudithook(forbid_other_hosts)
 os.chdir(sys.argv.pop())
 sys.path.insert(0, os.getcwd())
 example = runpy.run_path("example.py", run_name="__main__")
@@ -111,8 +128,10 @@ def is_compiled_only(block):
 
 
 def case(block):
-    is_quick = block.page in QUICK_PAGES and not block.file
-    return pytest.param(block, id=block.section, marks=() if is_quick else pytest.mark.slow)
+    marks = [] if block.page in QUICK_PAGES and not block.file else [pytest.mark.slow]
+    if block.output and SHORT_TIME_LIMIT.search(block.code):
+        marks.append(pytest.mark.wall_clock)
+    return pytest.param(block, id=block.section, marks=marks)
 
 
 EXAMPLES = [
@@ -121,10 +140,11 @@ EXAMPLES = [
 ]
 
 
+@pytest.mark.portable
 @pytest.mark.parametrize("block", [case(block) for block in EXAMPLES])
 def test_the_example_runs(block, own_server, tmp_path):
-    if 'on_lost="cancel"' in block.code and sys.version_info < (3, 11):
-        pytest.skip('on_lost="cancel" needs Python 3.11')
+    if sys.version_info < (3, 11) and (feature := NEEDS_PYTHON_3_11.search(block.code)):
+        pytest.skip(f"{feature[0]} needs Python 3.11")
     check_example(block, own_server, tmp_path)
 
 
