@@ -30,7 +30,7 @@ from aioredlock_c.sync import Lock as SyncLock
 
 # ---- the recipe, with processes that are suspended between its steps ----
 
-# Runs the recipe, and stops before its call of `change` number `stop`: 0 stores the token, 1 writes the balance, and
+# Runs the recipe, and stops before its call of `update` number `stop`: 0 stores the token, 1 writes the balance, and
 # -1 never stops. `edits` holds pairs of a text in the recipe and its replacement.
 SUSPENDED = """
 import os, signal, sys
@@ -41,16 +41,18 @@ for right, wrong in zip(edits[::2], edits[1::2]):
     source = source.replace(right, wrong)
 globals()["__name__"] = "recipe"
 exec(compile(source, "recipe", "exec"))
-real, calls = change, 0
+real, calls = update, 0
 
-def change(*arguments):
+def update(*arguments):
     global calls
     if calls == stop:
         os.kill(os.getpid(), signal.SIGSTOP)
     calls += 1
     real(*arguments)
 
-asyncio.run(main(int(sys.argv[1])))
+real_deposit = deposit
+deposit = lambda redis, _: real_deposit(redis, int(sys.argv[1]))
+asyncio.run(main())
 """
 
 
@@ -60,12 +62,9 @@ class Bank:
     def __init__(self, server: Server, folder: Path, *edits: str) -> None:
         self.server, self._edits = server, edits
         self._source = pages.redirected(pages.files()["fencing.py"].code, server.url)
-        self._environment = environment(BANK=str(folder / "bank.db"))
+        self._folder = folder
         self._db = sqlite3.connect(folder / "bank.db", isolation_level=None)
-        self._db.execute(
-            "CREATE TABLE account (id INTEGER, balance INTEGER, fence INTEGER NOT NULL DEFAULT 0)"
-        )
-        self._db.execute("INSERT INTO account (id, balance) VALUES (17, 100)")
+        assert self.deposits(100).returncode == 0  # the recipe creates the account
 
     @property
     def balance(self) -> int:
@@ -74,7 +73,7 @@ class Bank:
     def deposits(self, amount: int, stop: int = -1) -> subprocess.Popen[bytes]:
         """Start a process that deposits, and return when it has exited or stopped."""
         command = [sys.executable, "-c", SUSPENDED, str(amount), self._source, str(stop), *self._edits]
-        process = subprocess.Popen(command, env=self._environment, stderr=subprocess.DEVNULL)
+        process = subprocess.Popen(command, env=environment(), cwd=self._folder, stderr=subprocess.DEVNULL)
         if stop < 0:
             process.wait(20)
         else:
@@ -84,7 +83,7 @@ class Bank:
     def suspended(self, amount: int, stop: int) -> subprocess.Popen[bytes]:
         """Start a process that stops, and delete its key as if the lease had expired."""
         process = self.deposits(amount, stop)
-        self.server.admin().delete("account-17")
+        self.server.admin().delete("lock:account:17")
         return process
 
 
@@ -95,7 +94,7 @@ def resume(process: subprocess.Popen[bytes]) -> int:
 
 @pytest.fixture
 def bank(any_server: Server, tmp_path: Path) -> Bank:
-    any_server.admin().delete("account-17")
+    any_server.admin().delete("lock:account:17")
     return Bank(any_server, tmp_path)
 
 
@@ -122,10 +121,10 @@ def test_a_suspended_holder_cannot_write_during_its_successors_hold(bank: Bank, 
 
 # The well-known variant with one UPDATE: the row has no newer token yet when the suspended process resumes.
 SINGLE_UPDATE = [
-    'change("UPDATE account SET fence = ? WHERE id = 17 AND fence < ?", number, number)',
+    'update("UPDATE account SET fence = ? WHERE id = 17 AND fence < ?", token, token)',
     "pass",
-    'SET balance = ? WHERE id = 17 AND fence = ?", balance + amount, number)',
-    'SET balance = ?, fence = ? WHERE id = 17 AND fence < ?", balance + amount, number, number)',
+    'SET balance = ? WHERE id = 17 AND fence = ?", balance + amount, token)',
+    'SET balance = ?, fence = ? WHERE id = 17 AND fence < ?", balance + amount, token, token)',
 ]
 
 

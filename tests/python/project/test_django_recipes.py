@@ -7,21 +7,26 @@ own_server, programs = fixtures.own_server, fixtures.programs
 
 pytest.importorskip("django")
 
-# Extends the recipe's settings. The second location is a replica that does not exist, so no lock may go there.
+# The second location of the cache "locks" is a replica that does not exist, so no lock may go there.
 SETTINGS = """
 import os
-from settings import CACHES
 INSTALLED_APPS = ["shop"]
 ROOT_URLCONF = "urls"
 SECRET_KEY = "test"
 ALLOWED_HOSTS = ["testserver"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db", "ATOMIC_REQUESTS": True}}
-LOCKS_URL = CACHES["locks"]["LOCATION"]
-CACHES["locks"] |= {
-    "LOCATION": [LOCKS_URL, "unix://" + os.path.abspath("no-replica")],
-    "VERSION": 7,
-    "OPTIONS": {"client_name": "from-options"},
+LOCKS_URL = os.environ["REDIS_URL"].removesuffix("/0") + "/1"
+BACKEND = "django.core.cache.backends.redis.RedisCache"
+CACHES = {
+    "default": {"BACKEND": BACKEND, "LOCATION": os.environ["REDIS_URL"]},
+    "locks": {
+        "BACKEND": BACKEND,
+        "LOCATION": [LOCKS_URL, "unix://" + os.path.abspath("no-replica")],
+        "KEY_PREFIX": "shop",
+        "VERSION": 7,
+        "OPTIONS": {"client_name": "from-options"},
+    },
 }
 """
 URLS = """
@@ -86,18 +91,53 @@ print(get(), admin.keys())
 views.build_report = lambda: None
 before = admin.info()["total_connections_received"]
 print({in_new_thread(get) for _ in range(20)}, admin.info()["total_connections_received"] - before)
-print([client["name"] for client in admin.client_list() if client["name"]])
 """
 
 
 @pytest.mark.slow
 def test_view_excludes_other_threads_over_one_connection(programs):
-    assert output_of(programs, VIEW) == [
-        "409 ['shop:0:report']",
-        "409",
-        "200 []",
-        "{200} 0",
+    assert output_of(programs, VIEW) == ["409 ['lock:report']", "409", "200 []", "{200} 0"]
+
+
+CACHE_CLIENT = """
+from django.core.cache import caches
+from aioredlock_c.sync import Lock, LockLostError
+from shop import cache_client
+logging.disable(logging.WARNING)  # another thread may log the loss
+
+def new_connections(get_client):
+    def use_lock():
+        with Lock(get_client(), "lock:other"):
+            pass
+
+    before = admin.info()["total_connections_received"]
+    for _ in range(5):
+        in_new_thread(use_lock)
+    return admin.info()["total_connections_received"] - before
+
+with Lock(cache_client.redis, cache_client.lock_name("report")):
+    print([client["name"] for client in admin.client_list() if client["name"]])
+    caches["default"].clear()
+    print(admin.keys())
+print("one client:", new_connections(lambda: cache_client.redis))
+print("a client per thread:", new_connections(lambda: caches["locks"]._cache.get_client(write=True)))
+try:
+    with Lock(cache_client.redis, "without-the-prefix"):
+        caches["locks"].clear()
+except LockLostError as error:
+    print(error.reason)
+"""
+
+
+@pytest.mark.slow
+def test_a_client_from_caches(programs):
+    """It has the cache's options and primary. Only clearing a cache in the same database deletes its locks."""
+    assert output_of(programs, CACHE_CLIENT) == [
         "['from-options']",
+        "['shop:0:report']",
+        "one client: 0",
+        "a client per thread: 5",
+        "deleted",
     ]
 
 
@@ -113,7 +153,7 @@ with django.db.connection.schema_editor() as editor:
 Account.objects.create(pk=1, balance=100)
 
 def read_balance():
-    with Lock(locks.redis, locks.lock_name("account:1")):
+    with Lock(locks.redis, "lock:account:1"):
         return Account.objects.get(pk=1).balance
 
 def after_release(event):
@@ -121,7 +161,7 @@ def after_release(event):
         print("the next holder reads", in_new_thread(read_balance))
 
 def lose_lock(**_):
-    admin.delete("shop:0:account:1")
+    admin.delete("lock:account:1")
     assert not created[0].owned()
 
 if "lose" in sys.argv:

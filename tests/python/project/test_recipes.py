@@ -5,94 +5,24 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import signal
 import sys
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 from support import fixtures, pages
 from support.recipes import Programs
 from support.servers import Server
-from support.waiting import aeventually, eventually
+from support.waiting import eventually
 
-from aioredlock_c import Lock, LockNotAcquiredError
+from aioredlock_c import Lock, LockLostError, LockNotAcquiredError
 
 own_server, programs = fixtures.own_server, fixtures.programs
 
 needs_cancel = pytest.mark.skipif(sys.version_info < (3, 11), reason='on_lost="cancel" needs Python 3.11')
 
 
-# ---- FastAPI ----
-
-
-@pytest.mark.slow
-@needs_cancel
-def test_an_endpoint_answers_409_when_busy_and_503_when_the_lock_is_lost(own_server: Server) -> None:
-    httpx = pytest.importorskip("httpx")
-    pytest.importorskip("fastapi")
-
-    async def main(module: Any) -> None:
-        transport = httpx.ASGITransport(module.app)
-        async with httpx.AsyncClient(transport=transport, base_url="http://test") as http:
-            first = asyncio.create_task(http.post("/users/1/report"))
-            await aeventually(lambda: own_server.admin().keys("lock:reports:permit-?"))
-            assert (await http.post("/users/1/report")).status_code == 409
-            assert (await http.post("/users/2/report")).json() == {"report": "done"}
-            assert (await first).json() == {"report": "done"}
-            assert not own_server.admin().keys("lock:*")
-
-            lost = asyncio.create_task(http.post("/users/1/report"))
-            await aeventually(lambda: own_server.admin().exists("lock:user:1"))
-            own_server.admin().set("lock:user:1", "somebody else")
-            assert (await lost).status_code == 503
-            own_server.admin().delete("lock:user:1")
-
-            own_server.stop()
-            assert (await http.post("/users/1/report")).status_code == 503
-        await module.redis.aclose()
-
-    asyncio.run(main(pages.imported("fastapi_lock.py", own_server.url)))
-
-
-@needs_cancel
-def test_a_dependency_with_function_scope_turns_a_loss_into_503(own_server: Server) -> None:
-    """Whether the loss cancels the endpoint, or only the release finds it. Other errors propagate."""
-    httpx = pytest.importorskip("httpx")
-    fastapi = pytest.importorskip("fastapi")
-
-    async def main(module: Any) -> None:
-        async def report_lock() -> AsyncIterator[Lock]:
-            async with Lock(module.redis, "lock:report", on_lost="cancel") as lock:
-                yield lock
-
-        held = fastapi.Depends(report_lock, scope="function")
-
-        async def endless(lock: Lock = held) -> None:
-            own_server.admin().delete("lock:report")
-            await lock.owned()  # finds the loss before the next renewal would
-            await asyncio.Event().wait()
-
-        async def unaware(lock: Lock = held) -> None:
-            own_server.admin().delete("lock:report")
-
-        async def broken(lock: Lock = held) -> None:
-            raise KeyError("of the endpoint")
-
-        for endpoint in (endless, unaware, broken):
-            module.app.post(f"/{endpoint.__name__}")(endpoint)
-        transport = httpx.ASGITransport(module.app)
-        async with httpx.AsyncClient(transport=transport, base_url="http://test") as http:
-            assert (await asyncio.wait_for(http.post("/endless"), 30)).status_code == 503
-            assert (await http.post("/unaware")).status_code == 503
-            with pytest.raises(KeyError, match="of the endpoint"):
-                await http.post("/broken")
-            assert not own_server.admin().exists("lock:report")
-        await module.redis.aclose()
-
-    asyncio.run(main(pages.imported("fastapi_lock.py", own_server.url)))
-
-
-# ---- cache stampede, scheduled job ----
+# ---- cache stampede, long job, cron job ----
 
 
 @pytest.mark.slow
@@ -114,14 +44,57 @@ def test_each_process_takes_the_lock_of_a_missing_value_once(own_server: Server)
     asyncio.run(main(pages.imported("cache.py", own_server.url)))
 
 
+@pytest.mark.slow
+@needs_cancel
+def test_a_long_job_stops_when_its_lock_is_lost(own_server: Server, programs: Programs) -> None:
+    job = programs.recipe("long_job.py")
+    eventually(lambda: job.lines, 20)
+    own_server.admin().set("lock:import-orders", "somebody else")
+    assert job.wait() == 1
+    assert re.match("stopped: .*'lock:import-orders'.*somebody else", job.lines[-1])
+
+
+@pytest.mark.slow
+@needs_cancel
+def test_a_long_job_ends_on_sigterm_and_frees_its_lock(own_server: Server, programs: Programs) -> None:
+    job = programs.recipe("long_job.py")
+    eventually(lambda: job.lines, 20)
+    job.process.send_signal(signal.SIGTERM)
+    assert job.wait() == 1
+    assert job.lines[-1] == "stopped by SIGTERM"
+    assert not own_server.admin().exists("lock:import-orders")
+
+
+@pytest.mark.slow
 @pytest.mark.wall_clock
 @needs_cancel
-def test_a_cron_job_that_hangs_ends_and_frees_its_lock(own_server: Server) -> None:
-    module = pages.imported("cron.py", own_server.url)
-    module.JOB_TIMEOUT = 0.05
-    with pytest.raises(TimeoutError):
-        asyncio.run(module.main())
-    assert not own_server.admin().exists("lock:nightly", "nightly:done")
+def test_a_cron_job_that_hangs_is_ended_and_done_by_the_next_machine(own_server: Server) -> None:
+    first, second = (pages.imported("cron.py", own_server.url) for _ in range(2))
+    steps = []
+
+    async def main() -> None:
+        started = asyncio.Event()
+
+        async def hang() -> None:
+            started.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                steps.append("cancelled")
+
+        async def succeed() -> None:
+            steps.append("done")
+
+        first.job, first.JOB_TIMEOUT, second.job = hang, 1, succeed
+        hanging = asyncio.create_task(first.main())
+        await started.wait()
+        await second.main()
+        with pytest.raises(LockLostError, match="at_most"):
+            await hanging
+
+    asyncio.run(asyncio.wait_for(main(), 60))
+    assert steps == ["cancelled", "done"]
+    assert own_server.admin().exists("nightly:done") and not own_server.admin().exists("lock:nightly")
 
 
 @pytest.mark.wall_clock

@@ -1,13 +1,18 @@
-"""The recipes for Celery and for lock ordering."""
+"""The recipes for Celery, RQ, AWS Lambda and lock ordering."""
 
 import re
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import psutil
 import pytest
-from support import fixtures
+import redis
+import rq
+from support import fixtures, pages
 from support.exclusion import assert_exclusive
 from support.waiting import eventually
+
+from aioredlock_c import sync
 
 own_server, programs = fixtures.own_server, fixtures.programs
 
@@ -64,6 +69,59 @@ def test_celery_task(own_server, programs, tmp_path):
     finally:
         worker.process.send_signal(signal.SIGTERM)
         worker.wait()
+
+
+# The recipe's job, whose work reports the locks that are held, and then takes as long as the test asks.
+OBSERVED_JOBS = """
+import time, types
+import jobs
+
+def import_orders(shop, seconds):
+    def work(_):
+        jobs.redis.rpush("held", *jobs.redis.keys(f"lock:*:{shop}"))
+        time.sleep(seconds)
+
+    jobs.time = types.SimpleNamespace(sleep=work)
+    return jobs.import_orders(shop)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.wall_clock
+def test_rq_job(own_server, programs, tmp_path):
+    """RQ's job_timeout ends a wait, and releases the lock of a job that hangs."""
+    admin = own_server.admin()
+    (tmp_path / "observed_jobs.py").write_text(OBSERVED_JOBS)
+    with redis.Redis.from_url(own_server.url) as client, sync.Lock(client, "lock:import:busy"):
+        queue = rq.Queue(connection=client)
+        plain = queue.enqueue("jobs.import_orders", "north")
+        waiting = queue.enqueue("observed_jobs.import_orders", "busy", 0, job_timeout=1)
+        hanging = queue.enqueue("observed_jobs.import_orders", "south", 600, job_timeout=2)
+        worker = programs.python("-m", "rq.cli", "worker", "--burst", "--url", own_server.url)
+        assert worker.wait() == 0, worker.output
+        assert not admin.exists("lock:import:north", "lock:import:south")  # most of the lease would be left
+        assert admin.type("lock:import:busy:arl-queue") != "list"
+        assert admin.lrange("held", 0, -1) == ["lock:import:south"]
+        assert plain.return_value() == "imported north"
+        for job in waiting, hanging:
+            assert "JobTimeoutException" in job.latest_result().exc_string.strip().splitlines()[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.wall_clock
+def test_lambda_handler(own_server):
+    """Lambda passes the event and the context by position."""
+    admin, module = own_server.admin(), pages.imported("handler.py", own_server.url)
+    with module.redis, redis.Redis.from_url(own_server.url) as other, ThreadPoolExecutor(1) as pool:
+        with sync.Lock(other, "lock:order:7"):
+            waiting = pool.submit(module.handler, {"order": "7"}, object())
+            eventually(lambda: waiting.done() or admin.type("lock:order:7:arl-queue") == "list", 30)
+            connections = admin.info()["total_connections_received"]
+            assert module.handler({"order": "8"}, object()) == "shipped 8"
+            assert admin.info()["total_connections_received"] == connections
+            assert not waiting.done()
+        assert waiting.result(30) == "shipped 7"
+    assert not admin.exists("lock:order:7", "lock:order:8")
 
 
 # Pauses after its first lock until stdin is closed. The remaining arguments are the recipe's.
