@@ -8,6 +8,7 @@ import importlib
 import logging
 import math
 import re
+import socket
 import sys
 import time
 import unittest.mock
@@ -15,11 +16,13 @@ from collections.abc import Callable, Iterator
 from importlib.metadata import version as library_version
 from typing import Any
 
+import psutil
 import pytest
 import redis
 import redis.asyncio
 from conftest import Run
 from support.clients import close_client, free, held_by_another, on_server, value_of
+from support.forms import in_form
 from support.servers import Server, running_server
 from support.waiting import aeventually, eventually, iterations
 
@@ -197,6 +200,25 @@ def test_a_password_without_a_user_name(run: Run, any_server: Server, key: str, 
                 await close_client(client)
 
         run(main)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the name of the option varies")
+@pytest.mark.parametrize("given", ["options", "off", "defaults"])
+@in_form
+async def test_the_lock_connection_has_the_clients_keepalive_settings(form, key, given):
+    options, expected = {
+        "options": ({"socket_keepalive": True, "socket_keepalive_options": {socket.TCP_KEEPIDLE: 47}}, 47),
+        "off": ({"socket_keepalive": False}, None),
+        "defaults": ({}, 30 if int(redis.__version__.partition(".")[0]) >= 8 else None),
+    }[given]
+    async with form.block(form.Lock(form.client(host=form.server.host, client_name=key, **options), key)):
+        (address,) = (line["addr"] for line in form.admin.client_list() if line["name"] == key)
+        connections = psutil.Process().net_connections("tcp4")
+        fd = next(each.fd for each in connections if f"{each.laddr.ip}:{each.laddr.port}" == address)
+        with socket.fromfd(fd, socket.AF_INET, socket.SOCK_STREAM) as copy:
+            is_on = copy.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+            idle_seconds = copy.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
+    assert (idle_seconds if is_on else None) == expected
 
 
 # ---- unsupported clients ----
