@@ -25,7 +25,7 @@ COMPILED_ONLY = {
     "docs/guide/decorator.md#combine-it-with-other-decorators": {"app", "transaction"},
     # test_fastapi_recipes.py runs these two as dependencies.
     "docs/recipes/fastapi.md#hold-a-lock-in-a-dependency": {"account_lock"},
-    "docs/recipes/fastapi.md#in-a-def-dependency": {"account_lock"},
+    "docs/recipes/fastapi.md#in-a-def-dependency": {"account_lock", "sync_redis"},
 }
 # Each example starts a server and a process, so those of all other pages are in the slow tier.
 QUICK_PAGES = {"README.md", "docs/guide/acquiring.md"}

@@ -16,7 +16,7 @@ from support.proxied import proxy_before
 from support.servers import HOST
 from support.waiting import aeventually, eventually
 
-from aioredlock_c import Lock, sync
+from aioredlock_c import Lock
 from aioredlock_c.holders import Holders
 
 own_server, programs = fixtures.own_server, fixtures.programs
@@ -117,13 +117,13 @@ def test_each_tenant_has_its_own_limit_across_workers(run, own_server):
 
 @pytest.mark.slow
 @needs_cancel
-def test_an_export_answers_404_for_an_unknown_tenant_and_503_after_a_loss_or_in_an_outage(run, own_server):
+def test_an_export_answers_403_for_an_unknown_tenant_and_503_after_a_loss_or_in_an_outage(run, own_server):
     module = pages.imported("tenants.py", own_server.url)
     work = Work(module)
 
     async def main():
         async with http_client(module) as http:
-            assert (await http.post("/tenants/unknown/exports")).status_code == 404
+            assert (await http.post("/tenants/unknown/exports")).status_code == 403
 
             lost = await work.start(http.post("/tenants/acme/exports"))
             await force_release(module.redis, "lock:export:acme")
@@ -267,8 +267,7 @@ def test_a_dependency_holds_its_lock_during_the_endpoint(run, own_server, sectio
 
     async def main(client):
         with redis.Redis.from_url(own_server.url) as sync_client:
-            is_async = example.startswith("async")
-            names = {"redis": client, "Lock": Lock} if is_async else {"redis": sync_client, "Lock": sync.Lock}
+            names = {"redis": client, "sync_redis": sync_client, "Lock": Lock}
             exec(pages.redirected(example, own_server.url), names)
             held = fastapi.Depends(names["account_lock"])
 

@@ -216,7 +216,7 @@ REPOSITORY = "https://github.com/Example/locks"
 FILES = f"{REPOSITORY}/blob/v1.2.3"
 # The Markdown of a README, what a release makes of it, and what any other build makes of it.
 RELATIVE_LINKS = [
-    ("[a](docs/a.md#b-c)", f"[a]({FILES}/docs/a.md#b-c)", "a"),
+    ("[a](manual/a.md#b-c)", f"[a]({FILES}/manual/a.md#b-c)", "a"),
     ('[a](a.md "Title")', f'[a]({FILES}/a.md "Title")', "a"),
     ("[two\nlines](a.md)", f"[two\nlines]({FILES}/a.md)", "two\nlines"),
     ("[`f(keys[0](x), ']')`](a.md)", f"[`f(keys[0](x), ']')`]({FILES}/a.md)", "`f(keys[0](x), ']')`"),

@@ -61,6 +61,7 @@ def test_the_examples_of_the_manual(any_server: Server, tmp_path: Path) -> None:
     # on_lost="cancel" needs Python 3.11.
     skipped = ["--deselect", "test_page.py::test_lost_in_mid_work"] if sys.version_info < (3, 11) else []
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-W", "error", *skipped]
+    command += ["-W", "ignore:Using `httpx` with"]  # TestClient prefers another HTTP library
     done = subprocess.run(
         [*command, str(tmp_path)],
         env={**os.environ, "PYTHONPATH": str(pages.ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
