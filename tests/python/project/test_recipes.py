@@ -15,7 +15,7 @@ from support.recipes import Programs
 from support.servers import Server
 from support.waiting import eventually
 
-from aioredlock_c import Lock, LockLostError, LockNotAcquiredError
+from aioredlock_c import Lock, LockNotAcquiredError
 
 own_server, programs = fixtures.own_server, fixtures.programs
 
@@ -80,6 +80,7 @@ def test_a_cron_job_that_hangs_is_ended_and_done_by_the_next_machine(own_server:
             try:
                 await asyncio.Event().wait()
             finally:
+                await asyncio.to_thread(own_server.admin().ping)  # cleanup that awaits
                 steps.append("cancelled")
 
         async def succeed() -> None:
@@ -89,7 +90,7 @@ def test_a_cron_job_that_hangs_is_ended_and_done_by_the_next_machine(own_server:
         hanging = asyncio.create_task(first.main())
         await started.wait()
         await second.main()
-        with pytest.raises(LockLostError, match="at_most"):
+        with pytest.raises(TimeoutError):
             await hanging
 
     asyncio.run(asyncio.wait_for(main(), 60))

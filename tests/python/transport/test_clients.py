@@ -213,7 +213,9 @@ async def test_the_lock_connection_has_the_clients_keepalive_settings(form, key,
     }[given]
     async with form.block(form.Lock(form.client(host=form.server.host, client_name=key, **options), key)):
         (address,) = (line["addr"] for line in form.admin.client_list() if line["name"] == key)
-        connections = psutil.Process().net_connections("tcp4")
+        connections = (
+            each for each in psutil.Process().net_connections("tcp4") if each.raddr[1:] == (form.server.port,)
+        )
         fd = next(each.fd for each in connections if f"{each.laddr.ip}:{each.laddr.port}" == address)
         with socket.fromfd(fd, socket.AF_INET, socket.SOCK_STREAM) as copy:
             is_on = copy.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
