@@ -28,6 +28,7 @@ class FaultHistory:
         self.journal = journal
         self.deleted = {fault.token: fault for fault in journal if fault.kind == "delete"}
         self.emptied = [fault for fault in journal if fault.kind == "restart_empty"]
+        self.migrations = [fault for fault in journal if fault.kind == "migrate"]
         self.stopped = [fault for fault in journal if fault.kind == "stop_beyond"]
         # The periods in which a process was delayed for any reason. `worker` is empty for the controller.
         self.slow = sorted(slow, key=lambda slow: slow.begin)
@@ -152,9 +153,17 @@ def _check_reported_in_time(hold: Hold, since: float, faults: FaultHistory, why:
     ends = [at for at in (hold.lost_at, hold.left) if at is not None]
     if not ends or min(ends) > limit:
         return [f"loss: {hold.hold}: {why} at {since:.4f}, not reported by {limit:.4f}"]
-    if not hold.loss_reports:
+    if not hold.loss_reports and not _release_may_be_redirected(hold, faults):
         return [f"loss: {hold.hold}: {why} at {since:.4f}, on_lost was not called"]
     return []
+
+
+def _release_may_be_redirected(hold: Hold, faults: FaultHistory) -> bool:
+    """Return whether a slot moved during the hold. A redirected release reports no loss, as it may be sent twice."""
+    return hold.left is not None and any(
+        fault.begin < hold.left + SLACK and faults.first_acquired_at[hold.token] < fault.end
+        for fault in faults.migrations
+    )
 
 
 def _release_may_be_resent(hold: Hold, faults: FaultHistory) -> bool:

@@ -313,6 +313,17 @@ def test_a_loss_that_the_release_finds_must_be_reported() -> None:
     assert loss_violations(held("a", 1.0, 2.0, left=1.4), DELETED, EMPTIED) == []
 
 
+@pytest.mark.parametrize(
+    ("begin", "end", "excused"), [(0.1, 0.9, False), (0.9, 1.2, True), (1.35, 2.0, True), (3.0, 4.0, False)]
+)
+def test_a_release_during_or_after_a_migration_need_not_report_a_loss(
+    begin: float, end: float, excused: bool
+) -> None:
+    migration = FaultRecord("migrate", begin, end)
+    assert (loss_violations(held("a", 1.0, 2.0, left=1.4), DELETED, migration) == []) is excused
+    assert loss_violations(held("a", 1.0, 9.0, left=5.0), DELETED, migration) != []  # a renewal was due
+
+
 def test_a_delayed_process_gets_more_time_to_report_a_loss() -> None:
     hold = held("a/1", 1.0, 9.0, loss_reports=[1.3 + 1 / 3 + checkers.SLACK + 0.2], left=4.0)
     deleted = FaultRecord("delete", 1.3, 1.31, token="token of a/1")
