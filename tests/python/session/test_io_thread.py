@@ -1,5 +1,7 @@
 """The I/O thread of synchronous locks at exit, and when it is stalled."""
 
+import os
+
 import pytest
 from session.fresh_process import PATCHES, run_fresh
 
@@ -62,7 +64,9 @@ with Lock(client, key):
 
 @pytest.mark.slow
 @pytest.mark.portable
-def test_exit_is_silent_while_daemon_threads_work(any_server, key):
+def test_exit_is_silent_while_daemon_threads_work(any_server, key, monkeypatch):
+    # At exit, CPython ends a daemon thread in the middle of a call, such as a write. The call's arguments then leak.
+    monkeypatch.setenv("ASAN_OPTIONS", os.environ.get("ASAN_OPTIONS", "") + ":detect_leaks=0")
     source = """
 from aioredlock_c._portal.thread import on_exit
 
