@@ -70,7 +70,10 @@ def test_dependencies_and_streams(any_server, key, url, kind, limit):
         httpx.get(f"{url}/collect", timeout=60, trust_env=False)
         return httpx.get(f"{url}/report", timeout=60, trust_env=False).json()
 
-    asyncio.run(main())
+    try:
+        asyncio.run(main())
+    except httpx.RemoteProtocolError:  # the application has raised in the middle of a stream
+        pytest.fail("\n".join(report()["problems"]))
     eventually(lambda: not report()["inside"] and not any_server.admin().exists(key, f"{key}:permit-1"), 60)
     assert_exclusive(report()["most"][kind] <= limit)
     assert report() == {"most": {kind: limit}, "inside": 0, "problems": []}

@@ -96,7 +96,7 @@ def test_rq_job(own_server, programs, tmp_path):
         queue = rq.Queue(connection=client)
         plain = queue.enqueue("jobs.import_orders", "north")
         waiting = queue.enqueue("observed_jobs.import_orders", "busy", 0, job_timeout=1)
-        hanging = queue.enqueue("observed_jobs.import_orders", "south", 600, job_timeout=2)
+        hanging = queue.enqueue("observed_jobs.import_orders", "south", 600, job_timeout=6)
         worker = programs.python("-m", "rq.cli", "worker", "--burst", "--url", own_server.url)
         assert worker.wait() == 0, worker.output
         assert not admin.exists("lock:import:north", "lock:import:south")  # most of the lease would be left
