@@ -1,11 +1,11 @@
 """Locks under anyio, whose cancel scopes cancel a task again at every await."""
 
-import sys
 import threading
 
 import pytest
 import redis
 from support.clients import client_of
+from support.fixtures import needs_cancel
 from support.waiting import aeventually
 
 from aioredlock_c import Lock, LockLostError, MultiLock, ReadWriteLock, Redisson, Semaphore, stats, sync
@@ -20,7 +20,6 @@ LOCKS = {
     "Semaphore": lambda client, key: Semaphore(client, key, 1),
 }
 each_lock = pytest.mark.parametrize("create", LOCKS.values(), ids=list(LOCKS))
-needs_cancel = pytest.mark.skipif(sys.version_info < (3, 11), reason='on_lost="cancel" needs Python 3.11')
 
 
 @pytest.fixture

@@ -34,7 +34,7 @@ SHORT_TIME_LIMIT = re.compile(r"(socket_timeout|at_most)=")  # a stall of a seco
 
 BUILTINS = set(dir(builtins)) - {"sentinel"}  # a variable in the examples, but a builtin since Python 3.15
 # A fragment may assume a client, the package's names, a database with transactions, and these steps of an application.
-STEPS = {"work", "prepare", "write", "read_order", "charge"}
+STEPS = {"work", "write", "read_order", "charge"}
 ASSUMED = {"redis", "asyncio", "database", *aioredlock_c.__all__, *aioredlock_c.sync.__all__, *STEPS}
 
 ASYNCIO_PROGRAM = f"""

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import re
 import signal
-import sys
 import types
 
 import httpx
@@ -12,6 +11,7 @@ import pytest
 import redis
 from support import fixtures, pages
 from support.exclusion import assert_exclusive
+from support.fixtures import needs_cancel
 from support.proxied import proxy_before
 from support.servers import HOST
 from support.waiting import aeventually, eventually
@@ -20,8 +20,6 @@ from aioredlock_c import Lock
 from aioredlock_c.holders import Holders
 
 own_server, programs = fixtures.own_server, fixtures.programs
-
-needs_cancel = pytest.mark.skipif(sys.version_info < (3, 11), reason='on_lost="cancel" needs Python 3.11')
 
 
 @contextlib.asynccontextmanager
@@ -56,10 +54,15 @@ class Work:
             self._running.pop().set()
 
 
-async def force_release(client, name):
-    """The holders are notified, so the test does not have to wait for their next renewal."""
-    holders = Holders(client)
+async def check_503_after_a_loss_and_in_an_outage(server, client, work, post, name):
+    """`post()` sends a request that holds the lock `name`. This stops the server."""
+    lost = await work.start(post())
+    holders = Holders(client)  # it notifies the holder, so the test does not wait for the next renewal
     assert [await holders.release(held) async for held in holders.of(name)] == [True]
+    assert (await lost).status_code == 503
+
+    server.stop()
+    assert (await post()).status_code == 503
 
 
 # ---- endpoints ----
@@ -79,12 +82,9 @@ def test_an_endpoint_answers_409_when_busy_and_503_after_a_loss_or_in_an_outage(
             assert [(await request).json() for request in requests] == [{"report": "done"}] * 2
             assert not own_server.admin().keys("lock:*")
 
-            lost = await work.start(http.post("/users/1/report"))
-            await force_release(module.redis, "lock:user:1")
-            assert (await lost).status_code == 503
-
-            own_server.stop()
-            assert (await http.post("/users/1/report")).status_code == 503
+            await check_503_after_a_loss_and_in_an_outage(
+                own_server, module.redis, work, lambda: http.post("/users/1/report"), "lock:user:1"
+            )
 
     run(main)
 
@@ -125,12 +125,9 @@ def test_an_export_answers_403_for_an_unknown_tenant_and_503_after_a_loss_or_in_
         async with http_client(module) as http:
             assert (await http.post("/tenants/unknown/exports")).status_code == 403
 
-            lost = await work.start(http.post("/tenants/acme/exports"))
-            await force_release(module.redis, "lock:export:acme")
-            assert (await lost).status_code == 503
-
-            own_server.stop()
-            assert (await http.post("/tenants/acme/exports")).status_code == 503
+            await check_503_after_a_loss_and_in_an_outage(
+                own_server, module.redis, work, lambda: http.post("/tenants/acme/exports"), "lock:export:acme"
+            )
 
     run(main)
 

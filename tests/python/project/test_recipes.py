@@ -6,11 +6,11 @@ import asyncio
 import json
 import re
 import signal
-import sys
 from typing import Any
 
 import pytest
 from support import fixtures, pages
+from support.fixtures import needs_cancel
 from support.recipes import Programs
 from support.servers import Server
 from support.waiting import eventually
@@ -18,8 +18,6 @@ from support.waiting import eventually
 from aioredlock_c import Lock, LockNotAcquiredError
 
 own_server, programs = fixtures.own_server, fixtures.programs
-
-needs_cancel = pytest.mark.skipif(sys.version_info < (3, 11), reason='on_lost="cancel" needs Python 3.11')
 
 
 # ---- cache stampede, long job, cron job ----

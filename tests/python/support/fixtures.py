@@ -1,5 +1,6 @@
 """Fixtures with private servers. A module that needs one assigns it: `cluster = fixtures.cluster`."""
 
+import sys
 from contextlib import closing
 
 import pytest
@@ -7,6 +8,8 @@ import pytest
 from support.clusters import running_cluster
 from support.recipes import Programs
 from support.servers import running_server
+
+needs_cancel = pytest.mark.skipif(sys.version_info < (3, 11), reason='on_lost="cancel" needs Python 3.11')
 
 
 @pytest.fixture
