@@ -170,6 +170,7 @@ class GuardedLock(RedisPyInterface, SignalGuard):
         with holding.ObservedWait(self, client, name, threaded=True) as observed:
             server_key, wait = resolve(client, self._arl_binary_name or name, wait)
             hold = KeyHold(client, name, server_key, self._arl_options, owner)
+            hold.caller = caller.ref
             attempt = progress.attempt = KeyAttempt(hold, wait)
             if io_thread().admits_caller():
                 attempt.try_here()
@@ -178,7 +179,6 @@ class GuardedLock(RedisPyInterface, SignalGuard):
                 progress.call.run(attempt.operation)
             if hold.acquired:
                 progress.hold = observed.hold = hold
-                hold.caller = caller.ref
                 self._arl_keep(hold)
         return hold.acquired
 

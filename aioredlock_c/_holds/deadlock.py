@@ -12,7 +12,6 @@ from .._clients.types import Client
 from .._log import log
 from .._queries.queries import key_value, send
 from .._session.session import Session
-from .base import has_ended
 
 CONFIRM_DELAY = 0.02  # seconds until a suspected self-deadlock is confirmed; a faster acquire needs no query
 CONFIRM_RETRY_DELAY = 1.0  # seconds before a confirmation that has failed is repeated
@@ -40,14 +39,15 @@ def check_self_wait(
     Raises:
         RuntimeError: The deadlock is certain without asking the server.
     """
-    is_thread = waiting.thread is not None
-    if is_thread and has_ended(held.caller):
-        return  # the holder's thread has ended, and this thread has been given the same ID
-    if suspended and (held.in_block or not is_thread):
+    # Another thread may end the block at any moment. It becomes the `caller` first, so that is read after `in_block`.
+    is_thread, in_block = waiting.thread is not None, held.in_block
+    if is_thread and held.caller is not waiting.caller:
+        return  # another thread is ending the block, or the holder was an earlier thread with the same ID
+    if suspended and (in_block or not is_thread):
         return _Confirmation(waiting, held, _log_wait_for_generator).schedule(GENERATOR_DELAY)
     # Outside of a block, a hold can end without its owner: by its timeout, or in asyncio because another task releases
     # it through the other lock object.
-    needs_owner = held.in_block or (held.options.renewed and (is_thread or same_lock))
+    needs_owner = in_block or (held.options.renewed and (is_thread or same_lock))
     fatal = unlimited and needs_owner
     if is_thread and not fatal:
         return  # threads commonly wait for the expiry of a lock that they never release
