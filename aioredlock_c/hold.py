@@ -69,6 +69,7 @@ class Hold(Handle):
         """
         if not self.is_locked():
             await self.release()  # frees its other keys, and raises
+        self._arl_group.enter_block()
         return self
 
     async def __aexit__(
