@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import gc
 import queue
 import threading
 
@@ -68,6 +69,26 @@ async def on_new_actor(threaded, function, *arguments):
         return await actor.run(function, *arguments)
     finally:
         await actor.end()
+
+
+def use(lock):
+    with lock:
+        pass
+
+
+async def ause(lock):
+    async with lock:
+        pass
+
+
+@contextlib.contextmanager
+def only_explicit_collections():
+    """Let the test choose the thread that collects. New objects also stay in the youngest generation."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()
 
 
 # Each of these generators yields the handle, and then the result of every function that is sent to it.

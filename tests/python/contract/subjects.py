@@ -109,6 +109,9 @@ SELECTED = [BY_ID[each] for each in _wanted.split(",")] if _wanted else ALL
 TASKS = [subject for subject in SELECTED if not subject.threaded]
 THREADS = [subject for subject in SELECTED if subject.threaded]
 CLASSES = [subject for subject in SELECTED if not subject.is_decorator]
+WITH_HANDLES = [subject for subject in CLASSES if subject.export not in ("Lock", "Redisson")]
+REENTRANT = [subject for subject in WITH_HANDLES if subject.export != "Semaphore"]
+NOT_SEMAPHORES = [subject for subject in CLASSES if subject.export != "Semaphore"]
 
 # For the tests of faults and of cost, where a semaphore's behaviour depends on its limit.
 _LIMITS = {"small_semaphore": (3,), "large_semaphore": (16, 50)}
