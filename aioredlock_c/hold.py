@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from types import TracebackType
 from typing import TYPE_CHECKING
 
@@ -9,6 +10,7 @@ from ._api import holding
 from ._api.aio_base import TASK_RUNNER, release_hold
 from ._api.handle import Handle
 from ._arguments import LockName
+from ._compat.frames import scope_of
 from ._holds.on_lost import BlockCanceller
 
 if TYPE_CHECKING:
@@ -69,7 +71,7 @@ class Hold(Handle):
         """
         if not self.is_locked():
             await self.release()  # frees its other keys, and raises
-        self._arl_group.enter_block()
+        self._arl_group.enter_block(scope_of(self, sys._getframe().f_back, threaded=False))
         return self
 
     async def __aexit__(
