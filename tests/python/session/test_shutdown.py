@@ -395,6 +395,53 @@ run(main())
     assert run_clean(HEAD + source, kind, any_server.port, key, swallowed, timeout=20) == ""
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", LOOPS)
+def test_a_handshake_that_starts_during_shutdown_ends_before_the_loop(
+    any_server: Server, key: str, kind: str
+) -> None:
+    """The last release reconnects after the runner has cancelled all tasks, so only the session can wait for it."""
+    source = """
+from aioredlock_c import _core
+
+class Stubborn(redis.asyncio.Connection):
+    hangs, swallowed = False, 0
+
+    async def connect(self, *arguments, **options):
+        await super().connect(*arguments, **options)
+        for _ in range(2 * self.hangs):
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError:
+                Stubborn.swallowed += 1
+
+pool = redis.asyncio.ConnectionPool(connection_class=Stubborn, host="127.0.0.1", port=port)
+lock = Redisson(redis.asyncio.Redis(connection_pool=pool), key=key)
+
+async def disconnect_at_shutdown():
+    try:
+        yield
+    finally:
+        Stubborn.hangs = True
+        (session,) = _core._sessions()
+        session._link.transport.abort()
+
+async def main():
+    assert await lock.acquire()
+    await pool.disconnect()
+    main.kept = disconnect_at_shutdown()
+    await anext(main.kept)
+    return asyncio.get_running_loop()
+
+loop = run(main())
+print(Stubborn.swallowed > 0, len(asyncio.all_tasks(loop)))
+"""
+    done = run_program(HEAD + source, kind, any_server.port, key, timeout=20)
+    assert any_server.admin().delete(on_server(key))  # the release has never had a connection
+    assert done.stdout.split() == ["True", "0"], done.stderr
+    assert "Traceback" not in done.stderr
+
+
 BARE = {
     "used": "async with lock: pass",
     "held": "assert await lock.acquire()",
