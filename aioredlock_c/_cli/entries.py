@@ -86,6 +86,11 @@ class KeyEntry:
         return self.value[13:15] == b"-8" and self.is_uuid
 
     @property
+    def records_start(self) -> bool:
+        """Whether this is the second key of `at_least`, which has no holder and is left to expire."""
+        return self.name.endswith(_keys.AT_LEAST_SUFFIX) and self.kind >= Kind.RECOGNIZED and self.ttl_ms >= 0
+
+    @property
     def owner(self) -> str:
         """Host, process ID and label, as far as they are known; otherwise the token."""
         if self.channel is not None and b":" not in self.value:
@@ -95,6 +100,8 @@ class KeyEntry:
     @property
     def lease(self) -> str:
         """The role, age, expiry and queue length in words."""
+        if self.records_start:
+            return f"records a job's last start; at_least allows the next one in {self.ttl_ms / 1000:.1f} s"
         summary = lease_summary(self.age, self.ttl_ms, self.waiting)
         return summary if self.role is None else f"{self.role.value}; {summary}"
 

@@ -71,6 +71,8 @@ def _list_candidates(name: str, found: Candidates) -> None:
 
 
 def _report(entry: KeyEntry, notification: Notification) -> str:
+    if entry.records_start:
+        return f"{printable(entry.name)} was deleted, so the job can start again as soon as its lock is free."
     subject = entry.name if entry.role is None else f"{entry.title} ({entry.role.value})"
     names = {"key": printable(subject), "owner": printable(entry.owner)}
     if notification.failure is not None:

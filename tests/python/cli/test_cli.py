@@ -101,6 +101,19 @@ def assert_error(result: Result, text: str) -> None:
 # ---- release ----
 
 
+@pytest.mark.parametrize("name", ["job", b"job"])
+def test_the_record_of_at_least_is_not_described_as_a_holder(cli: Cli, db: Any, name: str | bytes) -> None:
+    job = sync.locked(db, lambda: name, skip=True, default="skipped", at_least=TTL)(lambda: "ran")
+    assert (job(), job()) == ("ran", "skipped")
+    for result in cli("who"), cli("who", "job:arl-at-least"), cli("release", "job:arl-at-least", "--dry-run"):
+        text = result.out + result.err
+        assert result.status == 0 and "last start" in text and "renewed" not in text
+    assert job() == "skipped"
+    result = cli("release", "job:arl-at-least", "--force")
+    assert result.status == 0 and "start again" in result.out and "two holders" not in result.out
+    assert job() == "ran"
+
+
 @pytest.mark.parametrize("ttl", [None, TTL])
 @pytest.mark.parametrize("record", ['{"balance": 1}', "42", "alice", "x" * 1000], ids=len)
 def test_release_keeps_the_record_that_a_lock_guards(cli: Cli, db: Any, record: str, ttl: int | None) -> None:
