@@ -151,6 +151,7 @@ async def release(
         targets = [entry for entry in targets if entry.role is not Role.WAITING_WRITER]
         if dry_run and targets:
             for entry in targets:
-                print(printable(f"Would release {entry.title}, held by {entry.owner}: {entry.lease}"))
+                holder = "" if entry.records_start else f", held by {entry.owner}"
+                print(printable(f"Would release {entry.title}{holder}: {entry.lease}"))
             return EXIT_OK
         return await _release_all(database, targets)

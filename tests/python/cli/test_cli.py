@@ -107,7 +107,8 @@ def test_the_record_of_at_least_is_not_described_as_a_holder(cli: Cli, db: Any, 
     assert (job(), job()) == ("ran", "skipped")
     for result in cli("who"), cli("who", "job:arl-at-least"), cli("release", "job:arl-at-least", "--dry-run"):
         text = result.out + result.err
-        assert result.status == 0 and "last start" in text and "renewed" not in text
+        assert result.status == 0 and "last start" in text
+        assert "renewed" not in text and "held by" not in text
     assert job() == "skipped"
     result = cli("release", "job:arl-at-least", "--force")
     assert result.status == 0 and "start again" in result.out and "two holders" not in result.out
