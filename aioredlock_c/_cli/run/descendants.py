@@ -127,6 +127,8 @@ def _read_process(pid: int) -> Process | None:
     # The indexes are the field numbers of proc_pid_stat(5), minus 3.
     if not (fields := _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()):
         return None
+    if int(fields[2]) < 0:  # its parent has collected it during the read, so it has no group any more
+        return None
     # A process whose main thread has exited has the state Z while its other threads still run.
     is_zombie = fields[0] == b"Z" and int(fields[17]) <= 1
     # The field exit_code holds the signal until the parent has asked for it. Older kernels leave it at 0.

@@ -59,7 +59,8 @@ class Terminal:
 
     def take_back(self) -> None:
         """Put the wrapper in the foreground at the end, unless a running group such as the user's shell is there."""
-        if self.was_lent and (foreground := _foreground()) and not kill(-foreground, 0):
+        # In a container the shell can lead group 1, about which `kill` does not ask.
+        if self.was_lent and (foreground := _foreground() or 0) > 1 and not kill(-foreground, 0):
             _resume_in_foreground(os.getpgrp())
 
 
@@ -72,5 +73,6 @@ def _foreground() -> int | None:
 def _resume_in_foreground(group: int) -> bool:
     with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
         os.tcsetpgrp(terminal.fileno(), group)
-        return kill(-group, signal.SIGCONT)
+        kill(-group, signal.SIGCONT)
+        return True
     return False

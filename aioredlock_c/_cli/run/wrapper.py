@@ -20,6 +20,7 @@ from .job import FORWARDED_SIGNALS, Job
 from .locking import TooSoonError, holding
 from .options import RunOptions
 from .outcome import EXIT_AT_MOST, EXIT_CANNOT_RUN, EXIT_LOST, EXIT_UNAVAILABLE, ReportHandler, report
+from .processes import kill
 
 if sys.platform == "win32":
     raise ImportError("Windows cannot fork")
@@ -58,7 +59,7 @@ def run(client: Redis, options: RunOptions) -> int:
     if -status in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGPIPE):
         signal.signal(-status, signal.SIG_DFL)
         if job.has_missed_ctrl_c():  # a calling script stops only if it gets the signal too
-            os.killpg(os.getpgrp(), signal.SIGINT)
+            kill(-os.getpgrp(), signal.SIGINT)
         signal.raise_signal(-status)
     return 128 - status if status < 0 else status
 
