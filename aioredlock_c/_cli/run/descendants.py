@@ -1,6 +1,6 @@
 """Find the processes of the command in /proc. Except on Linux, nothing is found.
 
-Only the wrapper's descendants are read, so the cost does not depend on what else runs on the host.
+Only the wrapper's relatives are read, so the cost does not depend on what else runs on the host.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ class Process(NamedTuple):
     """A process. `stopped_by` is None unless it is suspended, and 0 if the signal is unknown."""
 
     pid: int
+    parent: int
     group: int
     session: int
     is_zombie: bool
@@ -110,6 +111,18 @@ def walk(root: Root, groups: Set[int], pids: Set[int]) -> Findings:
     return found
 
 
+def script_runs_other_commands() -> bool:
+    """Return whether the wrapper's group has both a calling script and another command, as in `run ... | less`."""
+    group, ancestors, relatives = os.getpgrp(), {os.getpid()}, set[int]()
+    parent = _read_process(os.getppid())
+    while parent is not None and parent.group == group:
+        ancestors.add(parent.pid)
+        relatives |= _children(parent.pid) | _children(parent.parent)
+        parent = _read_process(parent.parent)
+    others = filter(None, map(_read_process, relatives - ancestors))
+    return any(each.group == group and not each.is_zombie for each in others)
+
+
 def _adopted_by(root: Root) -> set[int]:
     # Once the wrapper has been killed, it is no longer the guard's parent, and its ID can be reused.
     return _children(root.pid) if root.pid is not None and root.pid in (os.getpid(), os.getppid()) else set()
@@ -133,7 +146,7 @@ def _read_process(pid: int) -> Process | None:
     is_zombie = fields[0] == b"Z" and int(fields[17]) <= 1
     # The field exit_code holds the signal until the parent has asked for it. Older kernels leave it at 0.
     stopped_by = (int(fields[49]) if len(fields) > 49 else 0) if fields[0] == b"T" else None
-    return Process(pid, int(fields[2]), int(fields[3]), is_zombie, stopped_by)
+    return Process(pid, int(fields[1]), int(fields[2]), int(fields[3]), is_zombie, stopped_by)
 
 
 def _read(path: str) -> bytes:

@@ -1,7 +1,7 @@
 """Lend the controlling terminal to the command.
 
-Only the foreground process group can read from a terminal, and only that group gets Ctrl-C. The command therefore
-becomes that group only when it needs to. Until then, a pager or a calling script keeps the terminal.
+Only the foreground process group can read from a terminal, and only that group gets Ctrl-C. The command becomes that
+group at its start. Afterwards, the terminal goes to whichever side asks for it: the command, or a pager.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import sys
 from collections.abc import Set
 from contextlib import suppress
 
+from .descendants import script_runs_other_commands
 from .processes import kill
 
 if sys.platform == "win32":
@@ -34,6 +35,12 @@ class Terminal:
         signal.pthread_sigmask(signal.SIG_BLOCK, REQUESTS)
         self._borrower: int | None = None
         self.was_lent = False
+        self._may_offer = _foreground() is not None and not _caller_needs_terminal()
+
+    def offer(self, group: int) -> None:
+        """Lend the terminal at the start, because a command that handles or ignores REQUESTS cannot ask for it."""
+        if self._may_offer:
+            self.lend(group, set())
 
     def lend(self, group: int, holders: Set[int]) -> bool:
         """Put a group in the foreground and resume it, if the wrapper or one of `holders` is there.
@@ -57,11 +64,24 @@ class Terminal:
         if is_due and _resume_in_foreground(os.getpgrp()):  # SIGCONT also discards the pending signals
             self._borrower = None
 
-    def take_back(self) -> None:
-        """Put the wrapper in the foreground at the end, unless a running group such as the user's shell is there."""
-        # In a container the shell can lead group 1, about which `kill` does not ask.
-        if self.was_lent and (foreground := _foreground() or 0) > 1 and not kill(-foreground, 0):
-            _resume_in_foreground(os.getpgrp())
+    def take_back(self, groups: Set[int]) -> None:
+        """Put the wrapper in the foreground if one of `groups` is there, or a group that has ended."""
+        # In a container the user's shell can lead group 1, which `kill` reports as missing.
+        if self.was_lent and (foreground := _foreground() or 0) > 1:
+            if foreground in groups or not kill(-foreground, 0):
+                _resume_in_foreground(os.getpgrp())
+
+
+def _caller_needs_terminal() -> bool:
+    """Return whether the terminal must stay with the wrapper's group until the command asks for it."""
+    return (
+        # A script's `run ... &` stays in the foreground group. The shell marks it by ignoring SIGINT.
+        signal.getsignal(signal.SIGINT) == signal.SIG_IGN
+        # The group's leader is outside our PID namespace, so the terminal could not be returned.
+        or os.getpgrp() == 0
+        # A pager's request for the terminal would suspend the script too, and the user's shell would take over.
+        or script_runs_other_commands()
+    )
 
 
 def _foreground() -> int | None:

@@ -8,10 +8,11 @@ import math
 import os
 import signal
 import sys
+from collections.abc import Awaitable
 
 from redis.asyncio import Redis
 
-from ..._compat import clock
+from ..._compat import clock, threads
 from ..._keys import AT_LEAST_SUFFIX
 from ...exceptions import LockLostError, LockNotAcquiredError
 from ...lock import Lock
@@ -50,7 +51,7 @@ def run(client: Redis, options: RunOptions) -> int:
         report(f"cannot create a process for COMMAND: {error.strerror}")
         return EXIT_CANNOT_RUN
     try:
-        status = asyncio.run(_Wrapper(client, options, job).run())
+        status = _Loop().run(_Wrapper(client, options, job).run())
     finally:
         if not job.has_started:
             job.discard()
@@ -62,6 +63,25 @@ def run(client: Redis, options: RunOptions) -> int:
             kill(-os.getpgrp(), signal.SIGINT)
         signal.raise_signal(-status)
     return 128 - status if status < 0 else status
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    """A loop without the default executor, which can neither work nor shut down if no thread can start."""
+
+    async def getaddrinfo(
+        self, host: bytes | str | None, port: bytes | str | int | None, **hints: int
+    ) -> list[threads.AddressInfo]:
+        return await threads.getaddrinfo(host, port, **hints)
+
+    def run(self, main: Awaitable[int]) -> int:
+        """Do what `asyncio.run` does, which accepts a loop only from Python 3.12 on."""
+        try:
+            return self.run_until_complete(main)
+        finally:
+            if tasks := [task for task in asyncio.all_tasks(self) if task.cancel()]:
+                self.run_until_complete(asyncio.wait(tasks))
+            self.run_until_complete(self.shutdown_asyncgens())
+            self.close()
 
 
 class _Wrapper:

@@ -46,6 +46,19 @@ def test_the_command_inherits_what_it_would_without_the_wrapper(runs):
     assert (wrapped, err) == (direct + "\n", "")
 
 
+@linux_only
+@pytest.mark.parametrize(
+    "locale", [{}, *(pytest.param({"LC_CTYPE": each}, marks=slow) for each in ("C", "", "C.UTF-8"))], ids=str
+)
+def test_the_command_gets_the_callers_environment(runs, locale):
+    runs.env = {
+        name: value for name, value in runs.env.items() if not name.startswith(("LC_", "LANG"))
+    } | locale
+    seen = dict(each.split("=", 1) for each in runs.command(["env", "-0"]).result()[1].split("\0")[:-1])
+    del seen["AIOREDLOCK_KEY"], seen["AIOREDLOCK_FENCE"]
+    assert seen == runs.env
+
+
 @slow
 @pytest.mark.parametrize("setup", ["exec <&- >&- 2>&-", "trap '' CHLD"])
 def test_an_unusual_caller(runs, setup):

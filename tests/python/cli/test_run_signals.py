@@ -172,7 +172,6 @@ def test_ctrl_c_ends_the_command_and_the_calling_script(runs, terminal):
     source = "import signal; signal.signal(2, signal.SIG_DFL); print('ready'); signal.pause()"
     tty = terminal(f'RUN -- {sys.executable} -S -c "{source}"; echo not reached')
     tty.expect("ready")
-    assert tty.is_with_the_shell()
     tty.type("\x03")
     assert tty.shell.wait(TIMEOUT) == -signal.SIGINT and not runs.is_held()
 
@@ -285,3 +284,60 @@ def test_a_background_job_gets_the_terminal_only_after_fg(terminal):
     tty.type("two\n")
     tty.expect("got two")
     assert tty.shell.wait(TIMEOUT) == 0
+
+
+# Like openssl and top, this command is not suspended if it uses the terminal from the background.
+CANNOT_ASK = """sh -c 'trap "" TTIN TTOU; read a </dev/tty; echo got $a'"""
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        f"echo $(RUN -- {CANNOT_ASK})",
+        *(
+            pytest.param(each, marks=slow)
+            for each in (
+                f"RUN -- {CANNOT_ASK} </dev/null",
+                f"set -m; RUN -- {CANNOT_ASK} | cat",
+                "trap '' TTIN TTOU; echo got $(RUN -- head -1 | cat)",
+            )
+        ),
+    ],
+)
+def test_a_command_that_ignores_sigttin_gets_the_terminal(terminal, line):
+    tty = terminal(f"{line}; read b; echo back $b")
+    tty.type("one\ntwo\n")
+    assert "got one" in tty.expect("back ")
+    assert tty.expect("\r\n") == "two"
+
+
+@slow
+@linux_only
+@pytest.mark.parametrize(
+    "line", ["RUN -- yes | PAGER", "set -m; (RUN -- yes | PAGER; true)", "set -m; (RUN -- yes; true) | PAGER"]
+)
+def test_a_pager_does_not_suspend_a_calling_script(terminal, line):
+    tty = terminal(
+        line.replace("PAGER", "(read first; read a </dev/tty; echo pager $a)") + "; echo status $?"
+    )
+    tty.type("one\n")
+    assert "pager one" in tty.expect("status ")
+    assert tty.expect("\r\n") == "0"
+
+
+@slow
+def test_a_script_keeps_the_terminal_beside_its_background_job(terminal):
+    tty = terminal("RUN -- sh -c 'echo ready; exec sleep 600' & read b; kill $!; wait")
+    tty.expect("ready")
+    assert tty.is_with_the_shell()
+    tty.type("\n")
+    assert tty.shell.wait(TIMEOUT) == 0
+
+
+@slow
+def test_ctrl_c_ends_the_processes_that_the_command_has_left(runs, terminal):
+    tty = terminal("exec RUN -- sh -c '(echo ready; exec sleep 600) & exit 3'")
+    tty.expect("ready")
+    wait_until(tty.is_with_the_shell)
+    tty.type("\x03")
+    assert tty.shell.wait(TIMEOUT) == 3 and not runs.is_held()
