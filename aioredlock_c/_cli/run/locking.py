@@ -16,6 +16,7 @@ from ..._keys import AT_LEAST_SUFFIX
 from ...exceptions import LockLostError
 from ...lock import Lock
 from ...semaphore import Semaphore
+from .. import sentinels
 from ..database import Database
 from ..output import CommandError
 from ..urls import SOCKET_TIMEOUT, describe_error, normalized, shown
@@ -51,7 +52,7 @@ async def holding(
     """
     deadline = clock.monotonic() + (math.inf if options.wait is None else options.wait)
     async with AsyncExitStack() as stack:
-        redis: Redis | RedisCluster = await stack.enter_async_context(client)
+        redis: Redis | RedisCluster = await stack.enter_async_context(sentinels.closing(client))
         if await _is_cluster(client, options.url, deadline):
             redis = await stack.enter_async_context(_cluster_client(options.url))
         if options.replicas is not None:
@@ -75,7 +76,7 @@ async def _is_cluster(client: Redis, url: str, deadline: float) -> bool:
     has_reported = False
     while True:
         try:
-            async with Database(client) as database:
+            async with sentinels.explaining_mistakes(client), Database(client) as database:
                 return database.is_cluster
         except Exception as error:
             if is_permanent(error, has_worked=False) or (left := deadline - clock.monotonic()) <= 0:

@@ -77,7 +77,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     def add_integer(name: str, minimum: int, maximum: int, text: str) -> None:
         parser.add_argument(name, type=_in_range(int, minimum, maximum), metavar="N", help=text)
 
-    parser.add_argument("key", metavar="NAME", help="the name of the lock")
+    # argparse's own -h would exit with status 0 at once, even if it belongs to a command that lacks its `--`.
+    parser.add_argument("-h", "--help", action="store_true", help="show this help message and exit")
+    parser.add_argument("key", metavar="NAME", help="the name of the lock").required = False  # for --help
     parser.add_argument("--url", help=f"the server, or any node of a cluster (default: ${URL_VARIABLE})")
     add_seconds("--wait", 0, "give up after this time; 0 makes one attempt (default: wait forever)")
     add_integer(
@@ -115,6 +117,8 @@ def run_options(parsed: argparse.Namespace, command: Sequence[str]) -> RunOption
     Raises:
         ValueError: With the text of a usage error.
     """
+    if parsed.key is None:
+        raise ValueError("the following arguments are required: NAME")
     if not command or not command[0]:
         raise ValueError("COMMAND is missing or empty: put it after --, as in: run NAME -- echo hello")
     if parsed.url is None:

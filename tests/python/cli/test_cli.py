@@ -463,6 +463,12 @@ def offline(monkeypatch: pytest.MonkeyPatch) -> None:
         "redis://:Zq1",
         "unix://:4711/Zq2@/socket",
         "Zq1:Zq2@host",
+        *(f"redis+sentinel://u:4711{sign}Zq2@host/main" for sign in "#/?"),
+        *(f"redis+sentinel://:Zq1@{rest}" for rest in ("host", "host/", "host,/main", "a,b:x/main", "/main")),
+        "redis+sentinel://host/main&sentinel_password=Zq1",
+        "redis+sentinel://host/main?sentinel_password=Zq1&Zq2=Zq3",
+        "redis+sentinel://host/main?sentinel_password=Zq1#Zq2",
+        "redis://host?sentinel_password=Zq1",
         *(
             f"rediss://:Zq1@host?{option}"
             for option in (
@@ -536,6 +542,12 @@ def test_a_pattern_as_the_name_mentions_match(cli: Cli, db: Any, command: tuple[
 )
 def test_the_age_is_no_more_precise_than_a_token(age: int, text: str) -> None:
     assert lease_summary(age, 1000, 0).startswith(f"requested {text} ago;")
+
+
+def test_an_empty_host_is_localhost_with_a_warning(cli: Cli, private: Server) -> None:
+    result = cli("who", "job", url=f"redis://:{private.port}/1/")
+    assert result[:2] == (1, "nobody\n") and "localhost" in result.err
+    assert not cli("who", "job", url=f"redis://?host={HOST}&port={private.port}").err
 
 
 def test_valid_urls(cli: Cli, private: Server) -> None:

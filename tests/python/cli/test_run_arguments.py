@@ -34,6 +34,16 @@ def refusal(capsys):
         ("job", "COMMAND is missing"),
         ("job --", "COMMAND is missing"),
         ("job mysql -pZq1", "-- is missing"),
+        ("job pg_dump -h db", "-- is missing"),
+        ("job df -h", "-- is missing"),
+        ("job ls --help", "-- is missing"),
+        ("job ls -h -- file", "unrecognized arguments"),
+        ("job head -n 5", "-- is missing"),
+        ("-n job true", "--wait 0"),
+        ("-xn job -- true", "--wait 0"),
+        ("-w 5 job true", "--wait 5"),
+        ("job -w5 -- true", "--wait 5"),
+        ("job --timeout=5 -- true", "--wait 5"),
         ("job --at_most 5 -- true", "unrecognized arguments: --at_most ***"),
         ("-- true", "required: NAME"),
         ("job Zq1 -- true", "unrecognized arguments: ***"),
@@ -64,6 +74,30 @@ def test_usage_errors(refusal, line, message):
 @pytest.mark.parametrize("name", ["", "\udcff", "x" * 70_000], ids=["empty", "not UTF-8", "long"])
 def test_a_bad_name(refusal, name):
     assert "error: NAME " in refusal(name, "--", "true")
+
+
+@pytest.mark.parametrize("line", ["-h", "--help", "job -h", "job --wait 5 --help", "job -h -- true"])
+def test_help(capsys, line):
+    with pytest.raises(SystemExit, match="^0$"):
+        main(["run", *line.split()])
+    assert "--busy-status" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("ending", "message"),
+    [
+        *((path, "the database") for path in ("/db1", "/1/2", "/-1", "/Zq1")),
+        *(
+            (f"?{option}=/no/file", f"'{option}': cannot read '/no/file'")
+            for option in ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
+        ),
+        ("?ssl_ca_certs=/", "'ssl_ca_certs': cannot read"),
+        ("?password=Zq1&ssl_keyfile=Zq2", "'ssl_keyfile': cannot read"),
+    ],
+)
+@pytest.mark.parametrize("server_url", ["rediss://127.0.0.1:1", "rediss+sentinel://127.0.0.1:1/main"])
+def test_a_bad_database_or_tls_file_is_named(refusal, server_url, ending, message):
+    assert message in refusal("job", "--url", server_url + ending, "--", "true")
 
 
 def test_an_empty_command(refusal):
