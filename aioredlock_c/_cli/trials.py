@@ -29,7 +29,7 @@ from .._primitives.semaphore import scripts as board_scripts
 from .._primitives.semaphore.permits import MAX_WITHOUT_BOARD
 from .._session.probe import CAN_QUEUE, QUEUE_LIST_COMMANDS, pubsub_commands
 from .._session.shards import has_unreachable_channels
-from .._transport.resp import CAN_RENEW
+from .._transport.renewability import CAN_RENEW
 from .findings import Finding, Status
 from .node import Reply, expect
 from .scratch import DECLARE, Scratch, denies_key

@@ -32,20 +32,20 @@ local NOT_HELD = 0
 local US_PER_SECOND, US_PER_MS, MS_PER_DAY = 1000000, 1000, 24 * 60 * 60 * 1000
 
 -- An owner label may follow the UUID.
-local holder = redis.call('GET', lock_key) or ''
+local holder = redis.call('GET', {lock_key}) or ''
 if string.sub(holder, 1, #uuid) ~= uuid then return NOT_HELD end
 
 local time = redis.call('TIME')
 local seconds, microseconds = time[1], time[2]
-local previous = redis.call('GET', fence_key) or 0
+local previous = redis.call('GET', {fence_key}) or 0
 local token = math.max(seconds * US_PER_SECOND + microseconds, previous + 1)
 
 -- When the key expires, the clock is a day ahead of every token. tostring() would keep only 14 digits.
 local expires_at = math.floor(token / US_PER_MS) + MS_PER_DAY
-redis.call('SET', fence_key, string.format('%.0f', token), 'PXAT', string.format('%.0f', expires_at))
+redis.call('SET', {fence_key}, string.format('%.0f', token), 'PXAT', string.format('%.0f', expires_at))
 return token
 """
-FENCE_SCRIPT = "local lock_key, fence_key, uuid = KEYS[1], KEYS[2], ARGV[1]\n" + _NEXT_FENCING_TOKEN
+FENCE_SCRIPT = "local uuid = ARGV[1]\n" + _NEXT_FENCING_TOKEN.format(lock_key="KEYS[1]", fence_key="KEYS[2]")
 
 # Answers all queries of a client that may rewrite keys. Such a client may rewrite only the commands of redis-py's lock,
 # so this is sent like them: by EVALSHA with one key. Strings are percent-encoded to survive decode_responses.
@@ -59,7 +59,7 @@ local function escape(text)
 end
 
 local function fence(lock_key, fence_key, uuid)
-{_NEXT_FENCING_TOKEN}end
+{_NEXT_FENCING_TOKEN.format(lock_key="lock_key", fence_key="fence_key")}end
 
 if operation == 'KEY' then return escape(key) end
 if operation == 'GET' then return escape(redis.call('GET', key)) end

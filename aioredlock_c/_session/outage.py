@@ -30,6 +30,10 @@ _SCRIPT_ADVICE = (
     ". Locks need Lua scripts for renewal and release: grant the ACL permission +eval, load Valkey's lua module, "
     "or set lua-replicate-commands to yes"
 )
+_UNRENEWABLE = (
+    "not acquired, because the server would refuse to renew or release it. Enable Lua scripts and grant the ACL "
+    "permissions +eval +evalsha +get +del +pexpire +pttl. The server's error"
+)
 _CLUSTER_ADVICE = " (this server is part of a cluster: use a RedisCluster client)"
 
 # Pools and cluster clients whose lock connection has served a lock. Their later errors are not configuration mistakes.
@@ -43,6 +47,7 @@ class Outage:
         self._session = session
         self._route = route
         self.error: Exception | None = None  # the latest failure of the current outage
+        self.refusal: Exception | None = None  # why a connection was last found unable to renew locks
         self._is_permanent = False  # whether the latest failure to connect was a configuration error
         self._failures = 0
         self._started_at = 0.0
@@ -145,6 +150,10 @@ class Outage:
             error = with_message(self.error, f"{subject}: {self.error}{advice}", errors.ConnectionError)
             error.__cause__ = self.error
             return error
+        if cause == "unrenewable" and self.refusal is not None:
+            return with_message(
+                self.refusal, f"{subject}: {_UNRENEWABLE}: {self.refusal}", errors.ResponseError
+            )
         kind, text = {
             "reply timeout": (errors.TimeoutError, NO_REPLY),
             "unreplicated": (

@@ -124,7 +124,8 @@ static void note_event(struct world *world, const struct arl_event *event)
                                          "closed",
                                          "deferred",
                                          "unreplicated",
-                                         "disconnected"};
+                                         "disconnected",
+                                         "unrenewable"};
     static const char *const reasons[] = {"", " expired", " limit", " refused", " deleted", " taken"};
     const char *owner = event->owner;
     if (event->kind == ARL_EVENT_GRANTED)
