@@ -118,6 +118,27 @@ async def test_garbage_collection_releases_with_a_warning(scene):
         await scene.assert_free()
 
 
+@for_each(CLASSES)
+async def test_a_lock_that_is_forgotten_in_a_cycle_is_released_with_a_warning(scene, caplog):
+    """The finalizer cannot release it, because it was acquired by a generator, whose clean-up might need it."""
+
+    async def acquire():
+        cycle = [lock := scene.lock()]
+        cycle.append(cycle)
+        yield bool(lock.acquire() if scene.subject.threaded else await lock.acquire())
+
+    def has_warned():
+        gc.collect()
+        texts = [str(each.message) for each in caught if each.category is ResourceWarning]
+        return any(scene.name in text and text in caplog.text for text in texts)
+
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        assert [each async for each in acquire()] == [True]
+        await until(has_warned)
+        await scene.rival().leave()
+
+
 @for_each(TASKS)
 async def test_aclose_releases_a_holder(scene):
     holder = await scene.holder().entered()
