@@ -249,10 +249,11 @@ class GuardedLock(RedisPyInterface, SignalGuard):
     def _arl_exit(self, progress: _LockProgress, raised: object) -> None:
         """Implement `__exit__`. `raised` is the block's exception, or None."""
         hold = self._arl_begin_exit(progress, scope_of(self, sys._getframe().f_back, threaded=True))
+        is_direct = progress.block is not None and self._arl_bypasses_release(hold)
         try:
             if on_io_thread():  # the garbage collector is closing a generator, and this thread cannot wait
                 self._arl_recover_release(progress)
-            elif progress.block is not None and self._arl_bypasses_release(hold):
+            elif is_direct:
                 self._arl_holds.hide(self.local, hold)
                 release_hold(hold)
             elif self._arl_replaces("release"):
@@ -262,6 +263,8 @@ class GuardedLock(RedisPyInterface, SignalGuard):
         except Exception as error:
             if not isinstance(error, LockError) and hold.release_outcome is not ReleaseOutcome.UNCONFIRMED:
                 raise  # it may come from a signal handler
+            if is_direct and hold.release_outcome is ReleaseOutcome.RELEASED:
+                raise  # the hold has recorded no failure, so the same applies
             holding.handle_exit_error(hold, self._arl_options, error, raised)
         self._arl_end_exit(progress)
 

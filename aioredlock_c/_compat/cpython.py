@@ -59,8 +59,8 @@ def start_thread(thread: threading.Thread) -> None:
 def raised_by_signal_handler(error: BaseException) -> bool:
     """Return whether the traceback includes an installed signal handler. Nothing else marks such an exception."""
     handlers = set()
-    for number in signal.valid_signals():
-        handler = signal.getsignal(number)
+    # SIG_DFL and SIG_IGN are members of an Enum, whose class has the `__call__` of every Enum.
+    for handler in filter(callable, map(signal.getsignal, signal.valid_signals())):
         while isinstance(handler, functools.partial):
             handler = handler.func
         handlers |= {getattr(function, "__code__", None) for function in (handler, type(handler).__call__)}

@@ -10,6 +10,7 @@ from .._api.decorator_base import CommonOptions, Key, LockFactory, wrong_form_er
 from .._api.sync_base import THREAD_RUNNER, run_inline
 from .._arguments import Seconds
 from .._clients.types import SyncClient
+from .._compat.cpython import raised_by_signal_handler
 from .._compat.introspection import wraps_with_signature
 from ..exceptions import LockLostError, LockNotAcquiredError
 from .lock import Lock
@@ -133,8 +134,8 @@ def locked(
                         result.close()
                         raise wrong_form_error(function, threaded=True)
                     return result
-            except LockNotAcquiredError:
-                if entered or not skip:
+            except LockNotAcquiredError as error:
+                if entered or not skip or raised_by_signal_handler(error):
                     raise
             return default
 
