@@ -70,7 +70,8 @@ def test_no_member_is_public_by_accident() -> None:
 @pytest.mark.parametrize(
     ("module", "names"),
     {
-        "lock": "Lock",
+        "lock": "Lock LockError LockLostError LockNotAcquiredError LockNotOwnedError",
+        "sync.lock": "LockError LockLostError LockNotAcquiredError LockNotOwnedError",
         "redisson": "Redisson",
         "semaphore": "Semaphore",
         "owner": "label_locks",
