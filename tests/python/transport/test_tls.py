@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -18,10 +19,11 @@ from support.programs import run_clean
 from support.proxied import SLACK, connect_locks, cut_and_await
 from support.proxy import Proxy
 from support.servers import Server
-from support.tls import NAME, relay
+from support.tls import NAME, authority, relay
+from support.waiting import aeventually
 from transport.test_clients import LIBRARIES, client_class, each_library, errors_of
 
-from aioredlock_c import Redisson
+from aioredlock_c import Redisson, aclose
 
 ONCE = Retry(NoBackoff(), 0)
 
@@ -261,3 +263,31 @@ def test_a_blocked_loop_keeps_its_lock(run: Run, any_server: Server, secure: Sec
         await close_client(client)
 
     run(main)
+
+
+def test_a_connection_that_is_dropped_in_the_handshake_is_retried(any_server, key, tmp_path, monkeypatch):
+    transport = asyncio.sslproto._SSLProtocolTransport
+
+    def abort(self, original=transport.abort):
+        if self._ssl_protocol is None:
+            raise AttributeError("as in CPython 3.11.2")
+        original(self)
+
+    monkeypatch.setattr(transport, "abort", abort)
+    context, path = authority(tmp_path)
+    dropped = []
+
+    async def drop(reader, writer):
+        with contextlib.closing(writer):
+            dropped.append(await reader.read(1))
+
+    async def main():
+        async with await asyncio.start_server(drop, any_server.host, 0, ssl=context) as listener:
+            port = listener.sockets[0].getsockname()[1]
+            client = client_class("redis")(host=NAME, port=port, ssl=True, ssl_ca_certs=str(path))
+            waiter = asyncio.ensure_future(Redisson(client, key=key, retry_count=None).acquire())
+            await aeventually(lambda: len(dropped) > 2 or waiter.done(), 30)
+            assert waiter.cancel(), waiter.exception()
+            await aclose(client)
+
+    asyncio.run(main())
