@@ -129,6 +129,8 @@ class Outage:
             A new exception with a complete message, except that a relay's exception is returned as it is. That object
             belongs to the application and may reach several waiters: do not modify it.
         """
+        if cause == "unrenewable" and self._route.is_relay:
+            reply = self.refusal
         if isinstance(reply, Exception):
             return reply
         return with_cause(self._new_error(subject, cause, reply), self.refined(cause))

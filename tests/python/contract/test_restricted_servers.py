@@ -85,8 +85,9 @@ def set_user(scene, *rules):
 
 async def assert_refused(scene):
     """The first acquire opens the connection, and the second finds it open."""
+    message = " run th" if isinstance(scene.client, Relay) else f"{scene.name}.*refuse to renew"
     for wait in None, 0:
-        with pytest.raises(redis.ResponseError, match=f"{scene.name}.*refuse to renew"):
+        with pytest.raises(redis.ResponseError, match=message):
             await scene.lock_once(blocking_timeout=wait)
         assert not scene.keys()
 

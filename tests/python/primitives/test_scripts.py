@@ -29,7 +29,14 @@ def test_keys_and_values_are_arguments() -> None:
         for call in re.findall(r"redis\.p?call\(([^)]*)\)", text):
             command, *arguments = (word.strip() for word in call.split(","))
             if not re.search("PUB|INFO|TIME|CLUSTER", command):
-                assert arguments[0] in ("term_key", "K", "Q", "Q .. ':' .. me", "Q .. ':' .. value"), call
+                assert arguments[0] in (
+                    "KEYS[1]",
+                    "term_key",
+                    "K",
+                    "Q",
+                    "Q .. ':' .. me",
+                    "Q .. ':' .. value",
+                ), call
 
 
 def test_the_documented_permissions_suffice(run: Run, server: Server, key: str) -> None:

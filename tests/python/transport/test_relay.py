@@ -271,7 +271,7 @@ def test_a_server_without_scripts_grants_no_lock(run: Run) -> None:
 
 def test_a_multiline_error_is_logged_on_one_line(run: Run, caplog: pytest.LogCaptureFixture) -> None:
     async def fail(execute: Execute, command: str, words: tuple[Any, ...]) -> Any:
-        if command == "EVAL":
+        if command == "EVAL" and words[2] == b"redisson:x":
             raise redis.exceptions.ResponseError("first\nsecond")
         return await execute(command, *words)
 
