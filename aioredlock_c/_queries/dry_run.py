@@ -82,7 +82,8 @@ def _twin_class(client_class: type, library_class: type) -> _TwinClass:
     class Recorder(library_class):  # type: ignore[misc]
         def execute_command(self, *command: object, **options: object) -> object:
             run: DryRun = self._arl_run
-            if command[0] != "EVALSHA" or run.mark not in command:
+            texts = [each for each in command if isinstance(each, str)]
+            if texts[:1] != ["EVALSHA"] or run.mark not in texts:
                 execute: Callable[..., object] = vars(library_class)["execute_command"]
                 return execute(run.client, *command, **options)
             run.recorded = command[_KEY_POSITION]

@@ -18,7 +18,7 @@ from support.programs import environment
 from support.servers import Server
 
 TIMEOUT = 50  # seconds for an event that must occur
-RUN = [sys.executable, "-W", "error", "-m", "aioredlock_c", "run"]
+RUN = [sys.executable, "-bb", "-W", "error", "-m", "aioredlock_c", "run"]
 # Shell scripts that print "ready" once their traps are set. The first ends when the test writes a line.
 WAITS = "echo ready; read line"
 IGNORES_TERM = "trap 'echo TERM' TERM; echo ready; while :; do sleep 600 & wait; done"
