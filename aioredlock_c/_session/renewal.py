@@ -16,7 +16,7 @@ from .._compat.event_loop import jitter, timeout
 from .._core import CoreSession
 from .._log import log
 from .._transport.base import Route
-from .._transport.resp import ErrorReply, Link, pipeline
+from .._transport.resp import ErrorReply, Link, pipeline, split
 from .connector import Connector
 from .term_key import term_command
 
@@ -36,10 +36,6 @@ _IO_THREAD_STALLED = (
 
 KEY_GONE = -1  # the renewal script's reply if the key does not exist
 
-# A reader also depends on its entry in the set of readers. This maps a lease's value to a command that checks such an
-# entry, and is sent before the renewal. The reply [0] means that the lease is lost.
-preconditions: dict[bytes, Sequence[object]] = {}
-
 
 @dataclass(frozen=True)
 class Lease:
@@ -52,6 +48,8 @@ class Lease:
     sent_at_ns: int  # on the engine's clock
     timed: bool  # the lock is not renewed, and `script` only checks its key, as `protect_locks` requires
     script: str
+    # A packed command that checks a reader's entry in the set of readers. The reply [0] means that the lease is lost.
+    precondition: bytes | None
 
     def renew_command(self) -> list[str | bytes | int]:
         ttl_ms = (self.ttl_ns + 999_999) // 1_000_000
@@ -132,7 +130,7 @@ async def _renew_overdue(session: CoreSession, link: Link) -> None:
         return
     try:
         renewals = [lease.renew_command() for lease in unreported]
-        checks = {lease: check for lease in unreported if (check := preconditions.get(lease.value))}
+        checks = {lease: [*next(split(lease.precondition))] for lease in unreported if lease.precondition}
         extra_wait = max(session._wait_timeout() - MIN_WAIT_TIMEOUT, 0)  # the engine has found replicas slow
         commands = [*checks.values(), *renewals, *_barrier_commands(session, MIN_WAIT_TIMEOUT + extra_wait)]
         replies = await pipeline(link, commands, REPLY_TIMEOUT + extra_wait)

@@ -1,0 +1,23 @@
+/* rescuing.h - lets the rescue thread (src/rescue) serve a session for as long as its connection lasts. */
+#ifndef PYTHON_RESCUING_H
+#define PYTHON_RESCUING_H
+
+#include "python/objects.h"
+
+/* _allow_rescue(session, socket, path, tls, setup, setup_count): replaces the session's target. Returns None, or the
+ * text that says why the thread cannot serve it. If `session` is None, it only finds that out. */
+PyObject *rescuing_begin(PyObject *module, PyObject *args);
+
+/* Any thread with the GIL may call this. It runs no Python code, and has no effect without a target. */
+void rescuing_end(struct session *session);
+
+/* Returns whether the thread has renewed a lease of the session since the previous call. */
+static inline bool rescuing_take_notice(struct session *s)
+{
+    const bool rescued = (s->rescue != NULL && rescue_take_notice(s->rescue)) || s->rescued;
+
+    s->rescued = false;
+    return rescued;
+}
+
+#endif
