@@ -11,6 +11,8 @@ from redis.exceptions import NoPermissionError, RedisError
 
 from .._keys import queue_key
 from .._log import printable
+from .._session import rescue
+from .._transport.detect import route_of
 from . import trials
 from .database import Database
 from .findings import (
@@ -125,7 +127,23 @@ async def _protection_findings(database: Database, primaries: list[_CheckedPrima
     return [with_advice(limitation, advice) for limitation in limitations] or [advice]
 
 
-async def _findings(database: Database, name: str | None) -> list[Finding]:
+async def _renewal_finding(client: Redis, database: Database) -> Finding:
+    """Open a connection as a lock does, and ask whether the rescue thread could open another."""
+    route = route_of(client, client.connection_pool)
+    try:
+        link = await route.connect()
+    except (RedisError, OSError, NotImplementedError) as error:  # a relay has no connection
+        obstacle: str | None = f"no lock connection could be opened ({database.describe(error)})"
+    else:
+        obstacle = rescue.allow(None, route, link)
+        link.transport.abort()
+    if obstacle is None:
+        return Finding("renewal", Status.OK, "leases are renewed even while a call keeps the GIL")
+    remedy = "if a call can keep the GIL for long, use a longer lease"
+    return Finding("renewal", Status.WARNING, f"{rescue.NOT_COVERED}: {obstacle}", remedy)
+
+
+async def _findings(client: Redis, database: Database, name: str | None) -> list[Finding]:
     # If CLUSTER has been renamed, only INFO reveals a cluster.
     if database.is_cluster or (await _read_facts(database.seed)).get("cluster_enabled") == "1":
         findings = [await _cluster_finding(database)]
@@ -133,7 +151,10 @@ async def _findings(database: Database, name: str | None) -> list[Finding]:
     else:
         findings, primaries = [], [await _examine(database, database.seed, None, name)]
     protection = await _protection_findings(database, primaries)
-    return [*findings, *(finding for primary in primaries for finding in primary.findings), *protection]
+    findings += [finding for primary in primaries for finding in primary.findings]
+    if any(primary.scratch for primary in primaries):
+        findings.append(await _renewal_finding(client, database))
+    return [*findings, *protection]
 
 
 def _as_line(finding: Finding) -> str:
@@ -161,7 +182,7 @@ async def check(client: Redis, server: str, key: str | None = None, *, as_json: 
     options = client.connection_pool.connection_kwargs
     options.update({name: None for name in options if "maint_notifications" in name}, protocol=2)
     async with Database(client) as database:
-        findings = await _findings(database, key)
+        findings = await _findings(client, database, key)
     findings[0] = replace(findings[0], message=f"{server}: {findings[0].message}")
     if as_json:
         print_json(asdict(finding) | {"status": finding.status.value} for finding in findings)

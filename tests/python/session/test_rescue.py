@@ -1,0 +1,300 @@
+"""What the rescue thread renews, and what it must not. contract/test_kept_gil.py has every lock type and deployment."""
+
+import asyncio
+import contextlib
+import os
+from pathlib import Path
+
+import psutil
+import pytest
+import redis.asyncio
+from cryptography.hazmat.primitives import serialization
+from support import fixtures, gil
+from support.clusters import call
+from support.exclusion import assert_exclusive
+from support.forms import done
+from support.gil import keep_gil, needs_gil
+from support.protected import replicated, suspended
+from support.servers import HOST, start_server
+from support.waiting import aeventually, eventually
+
+from aioredlock_c import Lock, LockLostError, ReadWriteLock, _core, aclose, protect_locks, stats, sync
+
+pytestmark = [needs_gil, pytest.mark.slow, pytest.mark.wall_clock]
+own_server, tls_server = fixtures.own_server, gil.tls_server
+LEASE, STALL = 1, 1.6  # seconds
+
+
+@contextlib.asynccontextmanager
+async def connected(url, **options):
+    async with redis.asyncio.from_url(url, **options) as client:
+        try:
+            yield client
+        finally:
+            await aclose(client)
+
+
+async def held(client, name="job", **options):
+    lock = Lock(client, name, **({"lease": LEASE} | options))
+    assert await lock.acquire()
+    return lock
+
+
+def connections_to(server):
+    return server.admin().info("stats")["total_connections_received"]
+
+
+def survives(url, fault=lambda: None, **options):
+    """Return whether an asyncio lock and a synchronous one outlast a stall that follows `fault()`."""
+
+    async def main():
+        async with connected(url, **options) as client:
+            with redis.from_url(url, **options) as blocking:
+                locks = await held(client), sync.Lock(blocking, "other", lease=LEASE)
+                assert locks[1].acquire()
+                fault()
+                keep_gil(STALL)
+                (outcome,) = {lock.is_locked() for lock in locks}
+                for lock in locks:
+                    with contextlib.nullcontext() if outcome else pytest.raises(LockLostError):
+                        await done(lock.release())
+                return outcome
+
+    return asyncio.run(main())
+
+
+# ---- the connection ----
+
+
+def test_credentials_a_database_and_a_relative_path(own_server, monkeypatch):
+    call(own_server, *"ACL SETUSER app on >sésame ~* +@all".split())
+    call(own_server, *"ACL SETUSER default >unknown".split())
+    monkeypatch.chdir(own_server.directory)
+    assert survives("unix://app:sésame@?path=s&db=3", lambda: os.chdir("/"))
+
+
+def test_a_providers_new_token_is_used(own_server):
+    provider = redis.UsernamePasswordCredentialProvider("app", "first")
+    call(own_server, *"ACL SETUSER app on >first ~* +@all".split())
+
+    async def main():
+        async with connected(own_server.url, credential_provider=provider) as client:
+            lock = await held(client)
+            call(own_server, *"ACL SETUSER app <first >second".split())
+            for session in _core._sessions():
+                session.route.reauthenticate(session, provider, ("app", "second"))
+            await lock.reacquire()
+            keep_gil(STALL)
+            await lock.release()
+
+    asyncio.run(main())
+
+
+def test_a_lease_that_is_older_than_the_connection(own_server):
+    async def main():
+        async with connected(own_server.url) as client:
+            lock = await held(client)
+            own_server.admin().client_kill_filter(user="default", skipme=True)
+            await aeventually(lambda: stats(client)["reconnects"])
+            keep_gil(STALL)
+            await lock.release()
+
+    asyncio.run(main())
+
+
+def test_a_custom_connection_is_not_imitated(own_server, caplog):
+    class Tunnel(redis.asyncio.Connection):
+        pass
+
+    async def main():
+        async with connected(own_server.url, connection_class=Tunnel) as client:
+            lock, before = await held(client), connections_to(own_server)
+            keep_gil(STALL)
+            assert not lock.is_locked() and connections_to(own_server) == before
+
+    with caplog.at_level("INFO", "aioredlock_c"):
+        asyncio.run(main())
+    assert "custom connection" in caplog.text
+
+
+def test_frozen_servers_do_not_delay_the_rescue_on_another(own_server, any_server, key):
+    async def main():
+        async with contextlib.AsyncExitStack() as stack:
+            urls = *[own_server.url] * 3, any_server.url
+            clients = [await stack.enter_async_context(connected(url)) for url in urls]
+            locks = [await held(client, f"{key}-{number}") for number, client in enumerate(clients)]
+            with suspended(own_server):
+                keep_gil(STALL)
+                assert [lock.is_locked() for lock in locks] == [False, False, False, True]
+
+    asyncio.run(main())
+
+
+@pytest.mark.exact
+@pytest.mark.parametrize(("clients", "locks"), [(1, 5000), (100, 1)])
+def test_many_leases(tls_server, clients, locks):
+    async def main():
+        async with contextlib.AsyncExitStack() as stack:
+            pool = [await stack.enter_async_context(connected(tls_server.url)) for _ in range(clients)]
+            holds = await asyncio.gather(
+                *(held(each, str(n), lease=6) for n, each in enumerate(pool * locks))
+            )
+            keep_gil(7)
+            assert all(each.is_locked() for each in holds)
+
+    asyncio.run(main())
+
+
+def test_without_a_stall_nothing_is_added(own_server):
+    async def main():
+        async with connected(own_server.url) as client, Lock(client, "job", lease=2):
+            before = connections_to(own_server)
+            await aeventually(lambda: stats(client)["renewals"] > 4)
+            assert (connections_to(own_server), stats(client)["standby_renewals"]) == (before, 0)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("fault", ["CONFIG SET min-replicas-to-write 1", "CLIENT PAUSE 3000 WRITE"])
+def test_a_failing_server_gets_few_connections(own_server, fault):
+    async def main():
+        async with connected(own_server.url) as client:
+            await (await held(client, "short", lease=0.2)).release()  # it must not set the pace
+            lock, before = await held(client, lease=2), connections_to(own_server)
+            call(own_server, *fault.split())
+            keep_gil(3)
+            assert_exclusive(not lock.is_locked())
+            assert 1 <= connections_to(own_server) - before <= 4
+
+    asyncio.run(main())
+
+
+# ---- TLS ----
+
+
+@pytest.mark.parametrize(
+    ("password", "outcome"), [("open", True), (lambda: "open", False)], ids=["text", "function"]
+)
+def test_an_encrypted_key(tls_server, password, outcome):
+    key = serialization.load_pem_private_key((tls_server.directory / "client.pem").read_bytes(), None)
+    form = (
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.PKCS8,
+        serialization.BestAvailableEncryption(b"open"),
+    )
+    (path := tls_server.directory / "locked.pem").write_bytes(key.private_bytes(*form))
+    # The file is deleted before the stall, because the thread must not need it.
+    assert survives(tls_server.url, path.unlink, ssl_keyfile=str(path), ssl_password=password) is outcome
+
+
+def test_tls_1_2(tls_server):
+    tls_server.server.admin().config_set("tls-protocols", "TLSv1.2")
+    assert survives(tls_server.url)
+
+
+@pytest.mark.parametrize("change", ["tls-cert-file {0} tls-key-file {0}", "tls-protocols TLSv1.2"])
+def test_another_certificate_or_an_older_protocol_gets_no_password(tls_server, change):
+    admin = tls_server.server.admin()
+
+    def fault():
+        admin.config_set(*change.format(tls_server.directory / "other.pem").split())
+        admin.config_resetstat()
+
+    assert not survives(tls_server.url, fault)
+    assert "cmdstat_auth" not in admin.info("commandstats")
+
+
+def test_no_library_is_loaded(tls_server, monkeypatch):
+    def libraries():
+        return {
+            each.path
+            for each in psutil.Process().memory_maps()
+            if Path(each.path).name.startswith(("libssl", "libcrypto"))
+        }
+
+    before = libraries()
+    monkeypatch.setattr("_ssl.__file__", _core.__file__, raising=False)  # a file that exports no OpenSSL
+    assert not survives(tls_server.url) and libraries() == before
+
+
+# ---- what is not renewed ----
+
+
+def test_a_key_that_another_client_has_taken(own_server):
+    admin = own_server.admin()
+    assert_exclusive(not survives(own_server.url, lambda: (admin.set("job", "rival"), admin.delete("other"))))
+    assert (admin.ttl("job"), admin.exists("other")) == (-1, 0)
+
+
+def test_the_limits_of_a_lock(own_server):
+    async def main():
+        async with connected(own_server.url) as client:
+            locks = [
+                await held(client, "stall_limit", stall_limit=LEASE),
+                await held(client, "no stall", stall_limit=0),
+                await held(client, "at_most", at_most=2 * LEASE),
+                await held(client, "timeout", lease=None, timeout=LEASE),
+                await held(client, "unlimited"),
+            ]
+            keep_gil(2.5 * LEASE)
+            assert (
+                own_server.admin().keys()
+                == [lock.name for lock in locks if lock.is_locked()]
+                == ["unlimited"]
+            )
+
+    asyncio.run(main())
+
+
+def test_a_reader_that_is_no_longer_registered(own_server):
+    async def main():
+        async with connected(own_server.url) as client:
+            evicted, kept = [await ReadWriteLock(client, name, lease=LEASE).read.acquire() for name in "ab"]
+            own_server.admin().delete("a:arl-readers")
+            keep_gil(STALL)
+            assert_exclusive(not evicted.is_locked())
+            assert kept.is_locked()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("options", [{"lease": 60}, {"lease": None, "timeout": 60}], ids=["renewed", "timed"])
+def test_a_protected_lease_needs_its_replica(any_server, options):
+    async def main():
+        async with connected(primary.url) as client:
+            protect_locks(client, replicas=1, grace=LEASE)
+            lock = await held(client, **options)
+            keep_gil(STALL)
+            assert lock.is_locked()
+            with suspended(replica):
+                keep_gil(1.4 * LEASE)  # WAIT has timed out by then
+                assert_exclusive(not lock.is_locked())
+
+    with replicated(any_server.kind) as (primary, replica):
+        asyncio.run(main())
+
+
+def test_a_former_primary_after_sentinel_has_announced_another(any_server, request):
+    """The loop is blocked but the GIL is free, and the new primary does not know the user."""
+
+    async def main():
+        manager = redis.asyncio.Sentinel([(HOST, sentinel.port)], username="app", password="sesame")
+        lock = await held(client := manager.master_for("main"), lease=4)
+        sentinel.admin().sentinel_failover("main")
+        eventually(lambda: new.admin().role()[0] == "master" and not new.admin().exists("job"), 30)
+        # A renewal just before the announcement may reach only the former primary.
+        eventually(lambda: not lock.is_locked(), 3)
+        assert old.admin().role()[0] == "master"
+        await aclose(client)
+
+    with replicated(any_server.kind) as (old, new):
+        call(old, *"ACL SETUSER app on >sesame ~* &* +@all".split())
+        sentinel = start_server(old.kind, "--sentinel", config=f"sentinel monitor main {HOST} {old.port} 1\n")
+        request.addfinalizer(sentinel.stop)
+        eventually(
+            lambda: (
+                [each["master-link-status"] for each in sentinel.admin().sentinel_slaves("main")] == ["ok"]
+            ),
+            30,
+        )
+        asyncio.run(main())
