@@ -26,6 +26,11 @@ _KEY_ERROR = re.compile(r"permissions to access|can't access|\b(MOVED|ASK|CROSSS
 _COMMAND_DENIED = re.compile(r"can't run this command|no permissions to run the")
 
 
+def denies_command(error: object) -> bool:
+    """Tell whether an error says that the ACL user may not run a command, as opposed to accessing a key."""
+    return _COMMAND_DENIED.search(str(error)) is not None
+
+
 async def find_refusal(error_of: Callable[[str, int], Awaitable[Exception | None]]) -> Exception | None:
     """Return the error with which the server would refuse every renewal or release, if there is one.
 
@@ -36,5 +41,5 @@ async def find_refusal(error_of: Callable[[str, int], Awaitable[Exception | None
     error = await error_of(CAN_RENEW, 1)
     if error is not None and _KEY_ERROR.search(f"{type(error).__name__}: {error}"):
         error = await error_of(MAY_RUN_COMMANDS, 0)
-        return error if _COMMAND_DENIED.search(str(error)) else None
+        return error if denies_command(error) else None
     return None if error is None or is_transient(error) else error

@@ -138,6 +138,19 @@ async def test_a_lock_with_a_timeout_needs_no_renewal(scene, command):
 
 
 @for_all_at_once
+@pytest.mark.slow
+@pytest.mark.wall_clock
+async def test_a_permission_that_is_revoked_later_costs_only_one_lock(scene):
+    scene.client = scene.new_client(**set_user(scene, "~*", "&*", "+@all"))
+    holder = await scene.holder(lease=2).entered()
+    set_user(scene, "-pttl")
+    await until(lambda: scene.counts("lost") == (1,))
+    await scene.leave_after_loss(holder)
+    await scene.assert_clean()
+    await assert_refused(scene)
+
+
+@for_all_at_once
 async def test_scripts_that_are_refused_in_unknown_words(scene):
     async with rewriting_scripts(scene, lambda text: failing("ERR Lua is not part of your plan")):
         await assert_refused(scene)
