@@ -6,6 +6,7 @@ Only the wrapper's relatives are read, so the cost does not depend on what else 
 from __future__ import annotations
 
 import os
+import signal
 import sys
 from collections import deque
 from collections.abc import Set
@@ -30,6 +31,7 @@ class Process(NamedTuple):
     session: int
     is_zombie: bool
     stopped_by: int | None
+    handles_sigttin: bool
 
 
 class Root(NamedTuple):
@@ -111,16 +113,16 @@ def walk(root: Root, groups: Set[int], pids: Set[int]) -> Findings:
     return found
 
 
-def script_runs_other_commands() -> bool:
-    """Return whether the wrapper's group has both a calling script and another command, as in `run ... | less`."""
-    group, ancestors, relatives = os.getpgrp(), {os.getpid()}, set[int]()
-    parent = _read_process(os.getppid())
-    while parent is not None and parent.group == group:
-        ancestors.add(parent.pid)
-        relatives |= _children(parent.pid) | _children(parent.parent)
-        parent = _read_process(parent.parent)
+def neighbours() -> tuple[bool, list[Process]]:
+    """Return whether a calling script or program is in the wrapper's group, and the other commands in that group."""
+    group, ancestors, relatives = os.getpgrp(), set[int](), set[int]()
+    process = _read_process(os.getpid())
+    while process is not None and process.group == group:
+        ancestors.add(process.pid)
+        relatives |= _children(process.parent)
+        process = _read_process(process.parent)
     others = filter(None, map(_read_process, relatives - ancestors))
-    return any(each.group == group and not each.is_zombie for each in others)
+    return len(ancestors) > 1, [each for each in others if each.group == group and not each.is_zombie]
 
 
 def _adopted_by(root: Root) -> set[int]:
@@ -146,7 +148,10 @@ def _read_process(pid: int) -> Process | None:
     is_zombie = fields[0] == b"Z" and int(fields[17]) <= 1
     # The field exit_code holds the signal until the parent has asked for it. Older kernels leave it at 0.
     stopped_by = (int(fields[49]) if len(fields) > 49 else 0) if fields[0] == b"T" else None
-    return Process(pid, int(fields[1]), int(fields[2]), int(fields[3]), is_zombie, stopped_by)
+    handles_sigttin = bool(int(fields[31]) >> (signal.SIGTTIN - 1) & 1)
+    return Process(
+        pid, int(fields[1]), int(fields[2]), int(fields[3]), is_zombie, stopped_by, handles_sigttin
+    )
 
 
 def _read(path: str) -> bytes:

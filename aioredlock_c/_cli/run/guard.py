@@ -41,24 +41,25 @@ class Guard:
 
     Attributes:
         pid: The guard's process ID.
+        pipe: The file through which the guard gets its deadlines.
     """
 
     def __init__(self, root: Root, kill_delay: float) -> None:
         self.pid, pipe = fork(functools.partial(_watch, root=root, kill_delay=kill_delay))
         os.set_blocking(pipe, False)
-        self._pipe = open(pipe, "wb", buffering=0)
+        self.pipe = open(pipe, "wb", buffering=0)
 
     def allow(self, groups: ProcessGroups, until: float) -> None:
         """Let the groups run until that time. If the guard has begun to stop them, this has no effect."""
         # A suspended guard lets the pipe fill up. Messages are then dropped, which can only make it act early.
         with suppress(BrokenPipeError):
             for group in groups.ids:
-                self._pipe.write(_MESSAGE.pack(until, group))
+                self.pipe.write(_MESSAGE.pack(until, group))
 
     def trigger(self) -> None:
         """Make the guard stop whatever still runs, and exit."""
-        with suppress(BrokenPipeError), self._pipe:
-            self._pipe.write(_MESSAGE.pack(0, _TRIGGER))
+        with suppress(BrokenPipeError), self.pipe:
+            self.pipe.write(_MESSAGE.pack(0, _TRIGGER))
 
 
 def _watch(pipe: int, root: Root, kill_delay: float) -> int:

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Set
 from contextlib import suppress
 
-from .descendants import script_runs_other_commands
+from .descendants import neighbours
 from .processes import kill
 
 if sys.platform == "win32":
@@ -35,7 +35,7 @@ class Terminal:
         signal.pthread_sigmask(signal.SIG_BLOCK, REQUESTS)
         self._borrower: int | None = None
         self.was_lent = False
-        self._may_offer = _foreground() is not None and not _caller_needs_terminal()
+        self._may_offer = foreground() is not None and not _caller_needs_terminal()
 
     def offer(self, group: int) -> None:
         """Lend the terminal at the start, because a command that handles or ignores REQUESTS cannot ask for it."""
@@ -48,7 +48,7 @@ class Terminal:
         Returns:
             Whether that has happened. If the wrapper is a background job, it can happen only after `fg`.
         """
-        if _foreground() not in {os.getpgrp(), *holders} or not _resume_in_foreground(group):
+        if foreground() not in {os.getpgrp(), *holders} or not resume_in_foreground(group):
             return False
         self._borrower, self.was_lent = group, True
         return True
@@ -57,40 +57,49 @@ class Terminal:
         """Take the terminal from the command's groups if a pager is waiting for it, or if its borrower has ended."""
         if self._borrower is None:
             return
-        if (foreground := _foreground()) in groups:
+        if (current := foreground()) in groups:
             is_due = bool(signal.sigpending() & REQUESTS)
         else:
-            is_due = foreground == self._borrower
-        if is_due and _resume_in_foreground(os.getpgrp()):  # SIGCONT also discards the pending signals
+            is_due = current == self._borrower
+        if is_due and resume_in_foreground(os.getpgrp()):  # SIGCONT also discards the pending signals
             self._borrower = None
 
     def take_back(self, groups: Set[int]) -> None:
         """Put the wrapper in the foreground if one of `groups` is there, or a group that has ended."""
         # In a container the user's shell can lead group 1, which `kill` reports as missing.
-        if self.was_lent and (foreground := _foreground() or 0) > 1:
-            if foreground in groups or not kill(-foreground, 0):
-                _resume_in_foreground(os.getpgrp())
+        if self.was_lent and (current := foreground() or 0) > 1:
+            if current in groups or not kill(-current, 0):
+                resume_in_foreground(os.getpgrp())
 
 
 def _caller_needs_terminal() -> bool:
     """Return whether the terminal must stay with the wrapper's group until the command asks for it."""
-    return (
-        # A script's `run ... &` stays in the foreground group. The shell marks it by ignoring SIGINT.
-        signal.getsignal(signal.SIGINT) == signal.SIG_IGN
-        # The group's leader is outside our PID namespace, so the terminal could not be returned.
-        or os.getpgrp() == 0
-        # A pager's request for the terminal would suspend the script too, and the user's shell would take over.
-        or script_runs_other_commands()
-    )
+    if os.getpgrp() == 0:  # its leader is outside our PID namespace, so the terminal could not be returned
+        return True
+    has_caller, others = neighbours()
+    if not has_caller:
+        # In `run ... | less`, the pager can ask for the terminal. In `run ... | openssl enc`, the prompt cannot.
+        return any(each.handles_sigttin for each in others)
+    # A request from our group would suspend the calling script too, and the user's shell would take over. Such a
+    # request can come from another command, or from the script if it runs the wrapper in the background.
+    return bool(others) or signal.getsignal(signal.SIGINT) == signal.SIG_IGN or _has_no_input()
 
 
-def _foreground() -> int | None:
+def _has_no_input() -> bool:
+    with suppress(OSError):
+        return os.path.samestat(os.fstat(0), os.stat(os.devnull))
+    return True
+
+
+def foreground() -> int | None:
+    """Return the process group that has the terminal, or None if there is no terminal."""
     with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
         return os.tcgetpgrp(terminal.fileno())
     return None
 
 
-def _resume_in_foreground(group: int) -> bool:
+def resume_in_foreground(group: int) -> bool:
+    """Give a group the terminal and resume it. Return whether it has the terminal."""
     with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
         os.tcsetpgrp(terminal.fileno(), group)
         kill(-group, signal.SIGCONT)

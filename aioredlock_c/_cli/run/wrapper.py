@@ -55,12 +55,13 @@ def run(client: Redis, options: RunOptions) -> int:
     finally:
         if not job.has_started:
             job.discard()
+    if job.missed_signal:  # a calling script, or the rest of a pipeline, stops only if it gets the signal too
+        signal.signal(job.missed_signal, signal.SIG_IGN)
+        kill(-os.getpgrp(), job.missed_signal)
     # A shell leaves its loop, and systemd sees a clean stop, only if the process ends with the signal itself. Most
     # other signals would dump core.
     if -status in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGPIPE):
         signal.signal(-status, signal.SIG_DFL)
-        if job.has_missed_ctrl_c():  # a calling script stops only if it gets the signal too
-            kill(-os.getpgrp(), signal.SIGINT)
         signal.raise_signal(-status)
     return 128 - status if status < 0 else status
 

@@ -63,7 +63,8 @@ class Session(subprocess.Popen):
     def children(self) -> tuple[int, int]:
         """Return the process IDs of the guard and of the started command."""
         own = psutil.Process(self.pid)
-        command, guard = sorted(own.children(), key=lambda child: child.cmdline() == own.cmdline())
+        leaders = [child for child in own.children() if os.getpgid(child.pid) == child.pid]  # not the witness
+        command, guard = sorted(leaders, key=lambda child: child.cmdline() == own.cmdline())
         return guard.pid, command.pid
 
     def line(self, stream=None) -> str:

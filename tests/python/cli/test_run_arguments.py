@@ -91,6 +91,7 @@ def test_help(capsys, line):
             (f"?{option}=/no/file", f"'{option}': cannot read '/no/file'")
             for option in ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
         ),
+        ("?ssl_ca_certs=/etc/hosts", "that it is PEM"),
         ("?ssl_ca_certs=/", "'ssl_ca_certs': cannot read"),
         ("?password=Zq1&ssl_keyfile=Zq2", "'ssl_keyfile': cannot read"),
     ],

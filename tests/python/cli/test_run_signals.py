@@ -297,7 +297,7 @@ CANNOT_ASK = """sh -c 'trap "" TTIN TTOU; read a </dev/tty; echo got $a'"""
         *(
             pytest.param(each, marks=slow)
             for each in (
-                f"RUN -- {CANNOT_ASK} </dev/null",
+                f"set -m; RUN -- {CANNOT_ASK} </dev/null",
                 f"set -m; RUN -- {CANNOT_ASK} | cat",
                 "trap '' TTIN TTOU; echo got $(RUN -- head -1 | cat)",
             )
@@ -341,3 +341,37 @@ def test_ctrl_c_ends_the_processes_that_the_command_has_left(runs, terminal):
     wait_until(tty.is_with_the_shell)
     tty.type("\x03")
     assert tty.shell.wait(TIMEOUT) == 3 and not runs.is_held()
+
+
+@slow
+def test_ctrl_c_reaches_the_caller_even_if_the_command_handles_it(runs, terminal):
+    job = """sh -c 'trap "exit 1" INT; (echo ready; exec sleep 600) & wait'"""
+    tty = terminal(f"trap 'echo caller interrupted' INT; RUN -- {job}; echo status $?")
+    tty.expect("ready")
+    assert not tty.is_with_the_shell()
+    tty.type("\x03")
+    assert "caller interrupted" in tty.expect("status 1") and not runs.is_held()
+
+
+@slow
+def test_a_signal_for_the_command_alone_does_not_reach_the_caller(terminal):
+    tty = terminal("trap 'echo caller interrupted' INT; RUN -- sh -c 'kill -INT $$'; echo status $?")
+    assert "caller interrupted" not in tty.expect("status 130")
+
+
+@slow
+@linux_only
+def test_a_prompt_that_cannot_ask_keeps_the_terminal_in_a_pipeline(terminal):
+    prompt = "trap 'echo disturbed; exit' TTIN; read first; read a </dev/tty; echo got $a"
+    tty = terminal(f"set -m; RUN -- yes | sh -c {shlex.quote(prompt)}; echo status")
+    tty.type("one\n")
+    assert "got one" in tty.expect("status")
+
+
+@slow
+def test_the_terminal_returns_to_the_caller_of_a_killed_wrapper(runs, terminal):
+    tty = terminal("RUN -- sh -c 'kill -KILL $PPID; exec sleep 600'; echo status $?; exec sleep 600")
+    tty.expect("status 137")
+    wait_until(tty.is_with_the_shell)
+    tty.shell.kill()
+    runs.admin.delete(runs.key)
