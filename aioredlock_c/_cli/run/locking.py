@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from redis.asyncio import Redis, RedisCluster
 
 from ... import protect_locks
-from ..._clients.errors import is_permanent
+from ..._clients.errors import is_permanent, is_transient
 from ..._compat import clock
 from ..._keys import AT_LEAST_SUFFIX
 from ...exceptions import LockLostError
@@ -57,18 +57,39 @@ async def holding(
             redis = await stack.enter_async_context(_cluster_client(options.url))
         if options.replicas is not None:
             protect_locks(redis, replicas=options.replicas, grace=options.grace)
-        wait = None if options.wait is None else max(deadline - clock.monotonic(), 0)
-        name, lease = options.name, options.lease
-        lock = await stack.enter_async_context(
-            Lock(redis, name, blocking_timeout=wait, lease=lease, on_lost=on_lost)
-            if options.limit is None
-            else Semaphore(redis, name, options.limit, blocking_timeout=wait, lease=lease, on_lost=on_lost)
-        )
-        await lock.reacquire()  # a grant from the queue may have only a fifth of its lease left
-        fence = await lock.fence()
+        while True:
+            try:
+                held = await stack.enter_async_context(_fenced(redis, options, deadline, on_lost))
+                break
+            except Exception as error:
+                # The fencing token needs the client's own connections, which follow a failover later than the lock.
+                if (
+                    not (isinstance(error, LockLostError) or is_transient(error))
+                    or clock.monotonic() >= deadline
+                ):
+                    raise
+            await asyncio.sleep(RETRY_DELAY)
         if options.at_least is not None:
-            await _begin_interval(redis, name, options.at_least)
-        yield lock, fence
+            await _begin_interval(redis, options.name, options.at_least)
+        yield held
+
+
+@asynccontextmanager
+async def _fenced(
+    redis: Redis | RedisCluster,
+    options: RunOptions,
+    deadline: float,
+    on_lost: Callable[[Lock, LockLostError], None],
+) -> AsyncIterator[tuple[Lock, int]]:
+    wait = None if options.wait is None else max(deadline - clock.monotonic(), 0)
+    name, lease = options.name, options.lease
+    async with (
+        Lock(redis, name, blocking_timeout=wait, lease=lease, on_lost=on_lost)
+        if options.limit is None
+        else Semaphore(redis, name, options.limit, blocking_timeout=wait, lease=lease, on_lost=on_lost)
+    ) as lock:
+        await lock.reacquire()  # a grant from the queue may have only a fifth of its lease left
+        yield lock, await lock.fence()
 
 
 async def _is_cluster(client: Redis, url: str, deadline: float) -> bool:
