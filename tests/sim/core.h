@@ -24,7 +24,7 @@ struct core {
                        uint32_t retries, bool repeats);
     void (*unreachable)(struct arl_engine *engine, bool final, int failures, arl_ns since, arl_ns now);
     void (*redirect)(struct arl_engine *engine, struct arl_command *out, arl_ns now);
-    void (*renewed)(struct arl_engine *engine, const struct arl_command *command, enum arl_outcome outcome,
+    bool (*renewed)(struct arl_engine *engine, const struct arl_command *command, enum arl_outcome outcome,
                     int64_t value, const struct arl_barrier_replies *barrier, arl_ns now);
     bool oldest; /* of commit 0649f82: no heartbeat keys, and long pauses after errors */
 

@@ -17,6 +17,11 @@ const char *coverage_name(enum seen seen)
         [SEEN_LIMIT_IN_STALL] = "a time limit passes while the loop is blocked or the process is suspended",
         [SEEN_WATCHDOG_TO_LIMIT] = "the watchdog thread renews a lock up to its time limit",
         [SEEN_HAND_OFF_WITH_LIMIT] = "a local hand-off to a holder with a time limit",
+        [SEEN_RESCUE] = "the rescue thread renews a lease while the GIL is kept",
+        [SEEN_RESCUE_RETRY] = "the rescue thread repeats an attempt",
+        [SEEN_RESCUE_TO_LIMIT] = "the rescue thread renews a lock up to its time limit",
+        [SEEN_RESCUE_AFTER_LOSS] = "the rescue thread delivers a positive reply after a loss",
+        [SEEN_THREE_RENEWERS] = "all three threads have an unanswered renewal",
         [SEEN_PROMOTION] = "a replica is promoted",
         [SEEN_EMPTY_RESTART] = "the primary restarts empty",
         [SEEN_STALE_RESTART] = "the primary restarts from a snapshot",
@@ -34,6 +39,7 @@ const char *coverage_name(enum seen seen)
         [SEEN_SECOND_PUSH] = "a queue grants a key during another holder's lease",
         [SEEN_OLD_YES] = "a replaced primary grants or renews",
         [SEEN_OLD_YES_TO_STANDBY] = "a replaced primary renews for a standby thread",
+        [SEEN_OLD_YES_TO_RESCUE] = "a replaced primary renews for a rescue thread",
         [SEEN_OLD_QUORUM] = "WAIT succeeds on a replaced primary",
         [SEEN_REDIRECTED_YES] = "a redirected command grants or renews",
         [SEEN_SHORT_WAIT] = "WAIT reports too few replicas",
@@ -110,7 +116,9 @@ void coverage_executed(struct sim *sim, const struct host *host, const struct co
     } else if (verb == ARL_TERM) {
         sim->seen[answer->value < 0 ? SEEN_NO_TERM : SEEN_GRACE] |= answer->value < sim->plan.grace / ARL_MS;
     } else if (net_is_positive(verb, answer->value)) {
-        sim->seen[conn->owner == OWNER_STANDBY ? SEEN_OLD_YES_TO_STANDBY : SEEN_OLD_YES] |= replaced;
+        sim->seen[SEEN_OLD_YES] |= replaced && conn->owner == OWNER_LOOP;
+        sim->seen[SEEN_OLD_YES_TO_STANDBY] |= replaced && conn->owner == OWNER_STANDBY;
+        sim->seen[SEEN_OLD_YES_TO_RESCUE] |= replaced && conn->owner == OWNER_RESCUE;
         sim->seen[SEEN_REDIRECTED_YES] |= message->redirected;
     }
 }

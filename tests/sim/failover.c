@@ -363,18 +363,23 @@ static bool inject(struct sim *sim, struct process *process, enum fault_kind kin
     }
 }
 
-/* Leaves a lease to the standby thread, which chance alone would seldom do during a failover. */
+/* Leaves a lease to the other threads, which chance alone would seldom do during a failover. */
 static void block_holder(struct sim *sim)
 {
     const struct task *holder = judge_believer(sim, sim->records[0].holder);
-    if (holder != NULL)
-        process_stall(sim, holder->process, dice_between(&sim->dice, 0, 3 * sim->plan.grace));
+    if (holder == NULL)
+        return;
+    arl_ns duration = dice_between(&sim->dice, 0, 3 * sim->plan.grace);
+    if (dice_chance(&sim->dice, 40))
+        process_keep_gil(sim, holder->process, duration);
+    else
+        process_stall(sim, holder->process, duration);
 }
 
 bool failover_happen(struct sim *sim, struct process *process, enum fault_kind kind)
 {
     bool happened = inject(sim, process, kind);
-    if (dice_chance(&sim->dice, 10))
+    if (dice_chance(&sim->dice, 16))
         block_holder(sim);
     replication_pump(sim);
     return happened;

@@ -14,6 +14,7 @@ enum fault_kind {
     /* safe */
     FAULT_PAUSE,        /* a process does nothing */
     FAULT_STALL,        /* a loop is blocked; its standby goes on */
+    FAULT_KEEP_GIL,     /* a loop and its watchdog thread are blocked; the rescue thread runs */
     FAULT_CUT,          /* a connection is cut */
     FAULT_FALL_SILENT,  /* a connection carries nothing any more, and nobody says so */
     FAULT_SILENT,       /* the server does nothing */
@@ -63,7 +64,7 @@ struct trap {
     enum fault_kind kind;
     enum fault_stage stage;
     enum arl_verb verb;
-    bool standby;        /* it sprang on the standby's connection */
+    bool standby;        /* it was triggered by the watchdog thread or the rescue thread */
     struct alarm spring; /* it happens once the step at hand is done */
 };
 

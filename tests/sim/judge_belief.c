@@ -124,6 +124,12 @@ void judge_renewed(struct sim *sim, const struct process *process, const struct 
                   process->index, message->command.token, message->command.key);
 }
 
+void judge_loss_is_final(struct sim *sim, const struct process *process, const struct message *message)
+{
+    if (process->core == &core_today && message->answer.outcome == ARL_EXECUTED && message->answer.value <= 0)
+        ledger_token(&sim->ledger, message->command.token)->lost = true;
+}
+
 void judge_remaining(struct sim *sim, const struct task *task, arl_ns left, arl_ns believed_until)
 {
     arl_ns now = process_now(task->process);

@@ -113,6 +113,8 @@ static void lose_command(struct sim *sim, struct conn *conn, struct message *mes
         let_go(sim, conn);
     else if (conn->owner == OWNER_STANDBY)
         (void)standby_cut(sim, conn->process);
+    else if (conn->owner == OWNER_RESCUE)
+        (void)rescue_disconnect(sim, conn->process);
     else if (sim->replication.hosts[conn->master].up || redirected)
         process_cut(sim, conn->process);
 }
@@ -197,6 +199,8 @@ static void deliver(struct sim *sim, struct conn *conn, struct message *message,
         process_reply(sim, conn->process, &copy);
     else if (conn->owner == OWNER_STANDBY)
         standby_reply(sim, conn->process, &copy);
+    else if (conn->owner == OWNER_RESCUE)
+        rescue_reply(sim, conn->process, &copy);
     else
         poller_reply(sim, conn->poller, &copy);
 }
@@ -205,7 +209,7 @@ static void ring_answer(struct sim *sim, struct alarm *alarm)
 {
     struct message *message = ALARM_OF(alarm, struct message, alarm);
     struct conn *conn = message->conn;
-    if (conn->process != NULL && process_defers(sim, conn->process, alarm, conn->owner == OWNER_STANDBY))
+    if (conn->process != NULL && process_defers(sim, conn->process, alarm, conn->owner))
         return;
     bool is_push = message->request == UINT32_MAX;
     struct message *first = arrived(conn, alarm, is_push ? LANE_PUSHES : LANE_REPLIES);
@@ -281,6 +285,8 @@ struct conn *net_open(struct sim *sim, enum owner owner, struct process *process
                           .relays = relays,
                           .open = true,
                           .heard.ring = ring_heard};
+    if (owner == OWNER_RESCUE)
+        conn->master = process->rescue.master;
     if (sim->plan.failover) {
         if (owner == OWNER_STANDBY && dice_chance(&sim->dice, 70)) /* its address is as old as the loop's */
             conn->master = process->master;

@@ -16,7 +16,7 @@ struct poller;
 struct process;
 struct script;
 
-enum owner { OWNER_LOOP, OWNER_STANDBY, OWNER_POLLER };
+enum owner { OWNER_LOOP, OWNER_STANDBY, OWNER_RESCUE, OWNER_POLLER };
 
 struct message {
     struct alarm alarm;

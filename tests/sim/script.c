@@ -28,7 +28,7 @@ static void submit(struct sim *sim, struct process *process)
 static void ring_submit(struct sim *sim, struct alarm *alarm)
 {
     struct process *process = ALARM_OF(alarm, struct process, submit);
-    if (sim->ending || process_defers(sim, process, alarm, false))
+    if (sim->ending || process_defers(sim, process, alarm, OWNER_LOOP))
         return;
     int count = dice_chance(&sim->dice, 70) ? 1 : 2 + dice_below(&sim->dice, 5);
     while (count-- > 0 && sim->scripts.count < SCRIPTS_MAX)

@@ -2,7 +2,7 @@
  *
  * Everything follows from a 64-bit seed. What a schedule is made of has a file each: plan, clock, agenda and
  * dice; server and net; process (an engine, its loop and its connection), task (a user of it), script,
- * standby, poller; fault; ledger (every token and what became of it); judge_*; coverage. Failover schedules add
+ * standby, rescue, poller; fault; ledger (every token and what became of it); judge_*; coverage. Failover schedules add
  * node, replication and failover. */
 #ifndef SIM_SIM_H
 #define SIM_SIM_H

@@ -24,7 +24,7 @@ static void hang_up(struct sim *sim, struct process *process)
     process->standby.reply_count = 0;
 }
 
-static void renew(struct sim *sim, struct process *process, const struct arl_command *command)
+struct message standby_message_of(const struct sim *sim, const struct arl_command *command)
 {
     struct message message = {.local_at = command->sent_at};
     message.command = (struct server_command){.verb = (uint8_t)command->verb,
@@ -33,6 +33,12 @@ static void renew(struct sim *sim, struct process *process, const struct arl_com
                                               .serves = command->token[6] >> 4 == 8,
                                               .token = ledger_find(sim, command->token),
                                               .ttl = command->ttl};
+    return message;
+}
+
+static void renew(struct sim *sim, struct process *process, const struct arl_command *command)
+{
+    const struct message message = standby_message_of(sim, command);
     NOTE(sim, "p%d: its standby renews k%d token %u", process->index, message.command.key,
          message.command.token);
     judge_standby(sim, process, &message.command);
@@ -63,7 +69,7 @@ static void ring_check(struct sim *sim, struct alarm *alarm)
     struct process *process = ALARM_OF(alarm, struct process, standby.check);
     struct standby *standby = &process->standby;
     arl_ns now = process_now(process);
-    if (process->engine == NULL || process_defers(sim, process, alarm, true))
+    if (process->engine == NULL || process_defers(sim, process, alarm, OWNER_STANDBY))
         return;
     if (standby->conn != NULL) {
         renew_overdue(sim, process, now);
@@ -79,7 +85,7 @@ static void ring_check(struct sim *sim, struct alarm *alarm)
 static void ring_connect(struct sim *sim, struct alarm *alarm)
 {
     struct process *process = ALARM_OF(alarm, struct process, standby.connect);
-    if (process->engine == NULL || process_defers(sim, process, alarm, true))
+    if (process->engine == NULL || process_defers(sim, process, alarm, OWNER_STANDBY))
         return;
     if (process->no_dial_until > sim->now) {
         process->standby.hindered = true;
@@ -90,23 +96,30 @@ static void ring_connect(struct sim *sim, struct alarm *alarm)
     agenda_set(&sim->agenda, &process->standby.check, sim->now);
 }
 
-static void report(struct sim *sim, struct process *process, const struct message *message,
-                   const struct arl_barrier_replies *barrier)
+struct arl_command standby_command_of(struct sim *sim, const struct message *message,
+                                      uint8_t id[ARL_TOKEN_SIZE])
 {
     const struct token *token = ledger_token(&sim->ledger, message->command.token);
-    uint8_t id[ARL_TOKEN_SIZE];
     memcpy(id, token->id, ARL_TOKEN_SIZE);
     id[6] = (uint8_t)((id[6] & 0x0F) | (message->command.serves ? 0x80 : 0x40));
     id[8] = 0x80 | (id[8] & 0x3F);
-    const struct arl_command command = {.verb = (enum arl_verb)message->command.verb,
-                                        .key = sim->key_names[message->command.key],
-                                        .key_length = sim->plan.key_length,
-                                        .token = id,
-                                        .ttl = message->command.ttl,
-                                        .sent_at = message->local_at};
+    return (struct arl_command){.verb = (enum arl_verb)message->command.verb,
+                                .key = sim->key_names[message->command.key],
+                                .key_length = sim->plan.key_length,
+                                .token = id,
+                                .ttl = message->command.ttl,
+                                .sent_at = message->local_at};
+}
+
+static void report(struct sim *sim, struct process *process, const struct message *message,
+                   const struct arl_barrier_replies *barrier)
+{
+    uint8_t id[ARL_TOKEN_SIZE];
+    const struct arl_command command = standby_command_of(sim, message, id);
     process->core->renewed(process->engine, &command, message->answer.outcome, message->answer.value, barrier,
                            process_now(process));
     judge_renewed(sim, process, message);
+    judge_loss_is_final(sim, process, message);
     judge_still_watched(sim, process, message->command.token);
 }
 

@@ -30,6 +30,11 @@ void standby_reply(struct sim *sim, struct process *process, const struct messag
 /* Its connection is cut, if it has one. True where it had. */
 bool standby_cut(struct sim *sim, struct process *process);
 
+/* Convert a renewal of this thread or the rescue thread to a message, and back. The command points to `id`. */
+struct message standby_message_of(const struct sim *sim, const struct arl_command *command);
+struct arl_command standby_command_of(struct sim *sim, const struct message *message,
+                                      uint8_t id[ARL_TOKEN_SIZE]);
+
 /* The process is gone. */
 void standby_stop(struct sim *sim, struct process *process);
 

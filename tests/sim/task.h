@@ -27,6 +27,15 @@ struct wait_record {
     arl_ns expired_at; /* ns, local: the first tick at which the deadline applied and had passed; 0: none */
 };
 
+/* What judge_rescue.c notes about a hold. All times are in ns, and local. */
+struct rescue_record {
+    arl_ns not_before;   /* until then a new lease is left to the loop */
+    arl_ns held_at;      /* when the acquire returned */
+    arl_ns attempted_at; /* the latest attempt for which the lease was due */
+    arl_ns valid_until;  /* the end of the lease at that attempt */
+    arl_ns sent_at;      /* the latest renewal by the rescue thread */
+};
+
 struct task {
     struct process *process;
     int index;
@@ -51,6 +60,7 @@ struct task {
     bool reaches_limit;  /* its lease lasts until ends_at */
     struct arl_acquire_options want;
     struct wait_record wait;
+    struct rescue_record rescue;
 };
 
 void task_start(struct sim *sim, struct process *process, struct task *task, int index);

@@ -1,0 +1,126 @@
+/* judge_rescue.c - the rescue thread connects only for a lease in danger, a bounded number of times, and keeps every
+ * lease unless a fault hinders it. The other checkers verify that its renewals are safe. */
+#include "sim.h"
+
+#define MAX_ATTEMPTS 4 /* in the last third of a lease */
+
+/* Returns for how long (ns) one renewal makes the task's lease valid. */
+static arl_ns period_of(const struct sim *sim, const struct task *task)
+{
+    if (!plan_protects(&sim->plan))
+        return task->want.ttl;
+    return task->want.renewed ? arl_ns_min(task->want.ttl, sim->plan.grace) : sim->plan.grace;
+}
+
+static arl_ns stall_limit_at(const struct task *task)
+{
+    return arl_ns_add(task->process->core->own_at(task->handle), task->want.stall_limit);
+}
+
+/* Returns whether the task has a valid lease that may be renewed, with at most so many thirds left. */
+static bool is_due(const struct sim *sim, const struct task *task, int thirds)
+{
+    arl_ns now = process_now(task->process), until = judge_belief_until(task);
+    return until > now && until < task->ends_at && now < stall_limit_at(task) &&
+           (task->want.renewed || plan_protects(&sim->plan)) &&
+           until - now <= period_of(sim, task) / 3 * thirds;
+}
+
+void judge_rescue_grant(struct task *task)
+{
+    arl_ns now = process_now(task->process);
+    task->rescue = (struct rescue_record){.not_before = now + (judge_belief_until(task) - now) / 2};
+}
+
+void judge_rescue_attempt(struct sim *sim, struct process *process)
+{
+    arl_ns now = process_now(process);
+    bool in_danger = false, justified = false;
+    for (int i = 0; i < sim->plan.tasks; i++) {
+        struct task *task = &process->tasks[i];
+        struct rescue_record *record = &task->rescue;
+        if (!is_due(sim, task, 2))
+            continue;
+        bool repeats = record->valid_until == judge_belief_until(task);
+        if (is_due(sim, task, 1) && now >= record->not_before) {
+            in_danger = true;
+            justified |= !repeats || now - record->attempted_at > period_of(sim, task) / 3 / MAX_ATTEMPTS;
+            sim->seen[SEEN_RESCUE_RETRY] |= repeats;
+        }
+        record->not_before = 0; /* once a lease has joined an attempt, only the retry delay applies */
+        record->attempted_at = now;
+        record->valid_until = judge_belief_until(task);
+    }
+    if (!justified)
+        sim_blame(sim, JUDGE_WIRE, "p%d: its rescue thread connects %s", process->index,
+                  in_danger ? "too often" : "although no lease is in danger");
+}
+
+void judge_rescue_written(struct sim *sim, struct task *task, const struct server_command *command)
+{
+    const struct process *process = task->process;
+    const struct token *token = ledger_token(&sim->ledger, command->token);
+    if (token->left || judge_believer(sim, command->token) != task || !is_due(sim, task, 2))
+        sim_blame(sim, JUDGE_WIRE, "token %u is rescued, but is not due", command->token);
+    else if (process_now(process) > arl_ns_add(token->own_at, task->want.stall_limit))
+        sim_blame(sim, JUDGE_WIRE, "token %u is rescued after its stall_limit", command->token);
+    else if (!task->want.renewed && command->ttl > ARL_MS)
+        sim_blame(sim, JUDGE_WIRE, "a rescue lengthens the timed lock of token %u", command->token);
+    judge_limit_written(sim, command, false);
+    task->rescue.sent_at = process_now(process);
+    sim->seen[SEEN_RESCUE_TO_LIMIT] |= command->ttl >= task->ends_at - process_now(process);
+    const struct conn *watchdog = process->standby.conn;
+    sim->seen[SEEN_THREE_RENEWERS] |=
+        process->silence.renewal.request != 0 && watchdog != NULL &&
+        !(arl_link_alone(&watchdog->commands) && arl_link_alone(&watchdog->replies));
+}
+
+void judge_rescue_batch(struct sim *sim, const struct process *process)
+{
+    for (int i = 0; i < sim->plan.tasks; i++) {
+        const struct task *task = &process->tasks[i];
+        if (task->want.renewed && is_due(sim, task, 2) && task->rescue.sent_at != process_now(process))
+            sim_blame(sim, JUDGE_WIRE, "token %u is missing from a rescue", task->token);
+    }
+}
+
+/* An attempt is slow if it takes a twentieth of the shortest lease that a task can have. */
+bool judge_rescue_is_hindered(const struct sim *sim, const struct process *process)
+{
+    const struct rescue *rescue = &process->rescue;
+    arl_ns shortest = arl_ns_min(sim->plan.ttl, arl_ns_max(sim->plan.ttl / 3, 300 * ARL_MS));
+    if (plan_protects(&sim->plan))
+        shortest = arl_ns_min(shortest, sim->plan.grace);
+    return rescue->attempting && (rescue->failed || sim->now - rescue->began_at > shortest / 20);
+}
+
+/* Returns whether the thread had a sixth of the lease to act in, which is enough for two attempts that are not slow.
+ * It retries after a twelfth, checks a new hold halfway, and notices the effect of the loop's reply within a third. */
+static bool had_time(const struct sim *sim, const struct task *task, arl_ns until)
+{
+    const struct process *process = task->process;
+    arl_ns period = period_of(sim, task), replied_at = clock_shows(&process->clock, process->replied_at);
+    arl_ns hindered_until = arl_ns_max(process->rescue.hindered_until, process->paused_until);
+    return clock_shows(&process->clock, hindered_until) < until - period / 4 &&
+           task->rescue.held_at < until - period / 3 &&
+           (replied_at <= task->granted_at || replied_at < until - period / 2);
+}
+
+void judge_rescued(struct sim *sim, const struct process *process)
+{
+    if (!(sim->plan.safe || sim->plan.healthy) || !process->rescue.allowed ||
+        judge_rescue_is_hindered(sim, process))
+        return;
+    for (int i = 0; i < sim->plan.tasks; i++) {
+        const struct task *task = &process->tasks[i];
+        arl_ns until = judge_belief_until(task);
+        if (task->stage != STAGE_HELD || until == 0 || until > process_now(process))
+            continue;
+        arl_ns owed_until = task->want.renewed          ? task->ends_at
+                            : task->kept == task->token ? task->kept_until
+                                                        : 0;
+        if (until < arl_ns_min(owed_until, stall_limit_at(task)) && had_time(sim, task, until))
+            sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: the rescue thread did not keep token %u", process->index,
+                      i, task->token);
+    }
+}
