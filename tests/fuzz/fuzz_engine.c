@@ -7,6 +7,7 @@
 #include <string.h>
 
 #define HANDLES 6
+#define KEYS 3
 #define COMMANDS 64
 #define SCRIPTS 8 /* at a time */
 
@@ -19,6 +20,11 @@ struct owner {
     struct arl_handle *handles[HANDLES];
     struct arl_command last; /* that the standby took; its key and token are copied */
     uint8_t token[ARL_TOKEN_SIZE];
+    bool renewed[HANDLES];            /* each handle's owner points to its entry */
+    bool cannot_renew;                /* arl_refuse_renewed applies to this connection */
+    struct arl_command rescued[KEYS]; /* the rescue thread's unanswered renewals */
+    uint8_t rescued_tokens[KEYS][ARL_TOKEN_SIZE];
+    size_t rescued_count;
     uint32_t unanswered[COMMANDS];
     enum arl_verb verbs[COMMANDS];
     size_t count;
@@ -42,6 +48,13 @@ static void end_script(const struct arl_event *event)
     *stage = SCRIPT_FREE;
 }
 
+static void disconnect(struct owner *owner)
+{
+    arl_disconnected(owner->engine, owner->now);
+    owner->count = 0;
+    owner->cannot_renew = false;
+}
+
 static void drain(struct owner *owner, bool may_write)
 {
     struct arl_output out;
@@ -49,11 +62,12 @@ static void drain(struct owner *owner, bool may_write)
     for (int i = 0; (kind = arl_next(owner->engine, may_write, owner->now, &out)) != ARL_TICK; i++) {
         FUZZ_CHECK(i < 1000);
         if (kind == ARL_EVENT && out.event.kind == ARL_EVENT_RESET) {
-            arl_disconnected(owner->engine, owner->now);
-            owner->count = 0;
+            disconnect(owner);
         }
         if (kind == ARL_EVENT && out.event.kind == ARL_EVENT_SCRIPT)
             end_script(&out.event);
+        if (kind == ARL_EVENT && out.event.kind == ARL_EVENT_GRANTED && owner->cannot_renew)
+            FUZZ_CHECK(!*(const bool *)out.event.owner);
         if (kind != ARL_COMMAND)
             continue;
         if (out.command.verb == ARL_SCRIPT) {
@@ -84,7 +98,9 @@ static void acquire(struct owner *owner, struct fuzz_input *input, struct arl_ha
                                              .attempts = (int64_t)fuzz_byte(input) - 2,
                                              .max_sleep = ARL_MS,
                                              .stall_limit = ttls[fuzz_below(input, 6)]};
-    if (arl_acquire(owner->engine, &want, owner, owner->now, handle) != 0)
+    bool *renewed = &owner->renewed[handle - owner->handles];
+    *renewed = want.renewed;
+    if (arl_acquire(owner->engine, &want, renewed, owner->now, handle) != 0)
         *handle = NULL;
 }
 
@@ -185,7 +201,7 @@ static void stand_by(struct owner *owner, struct fuzz_input *input)
     if (arl_overdue(owner->engine, owner->now, &command) <= owner->now) {
         memcpy(token, command.token, ARL_TOKEN_SIZE);
         owner->last = command;
-        owner->last.key = command.key[0] == 'k' ? "k" : command.key[0] == 'e' ? "e" : "y";
+        owner->last.key = strchr("key", command.key[0]);
         owner->last.token = token;
     } else if (owner->last.key != NULL) {
         arl_renewed(owner->engine, &owner->last, (enum arl_outcome)fuzz_below(input, 7),
@@ -194,21 +210,56 @@ static void stand_by(struct owner *owner, struct fuzz_input *input)
     }
 }
 
+static void keep_renewal(void *ctx, const struct arl_command *command, void *holder)
+{
+    struct owner *owner = ctx;
+    const size_t i = owner->rescued_count++;
+    FUZZ_CHECK(i < KEYS && command->verb == (*(const bool *)holder ? ARL_RENEW : ARL_CHECK));
+    owner->rescued[i] = *command;
+    owner->rescued[i].key = strchr("key", command->key[0]);
+    owner->rescued[i].token = memcpy(owner->rescued_tokens[i], command->token, ARL_TOKEN_SIZE);
+}
+
+/* Lets time pass without a tick. Then delivers a reply of the rescue thread, or begins an attempt. */
+static void rescue(struct owner *owner, unsigned lot)
+{
+    owner->now += lot / 4 * (lot % 2 ? 150 : 5) * ARL_MS;
+    if (owner->rescued_count > 0) {
+        const struct arl_command *command = &owner->rescued[--owner->rescued_count];
+        (void)arl_renewed(owner->engine, command, ARL_EXECUTED, command->verb == ARL_CHECK ? 5000 : 1,
+                          &(struct arl_barrier_replies){1, lot & 2 ? 60000 : -1}, owner->now);
+    } else if (arl_claim_rescue(owner->engine, owner->now) <= owner->now) {
+        arl_rescue(owner->engine, owner->now, keep_renewal, owner);
+        FUZZ_CHECK(owner->rescued_count > 0);
+        FUZZ_CHECK(arl_claim_rescue(owner->engine, owner->now) > owner->now);
+    }
+}
+
+static void reconnect(struct owner *owner, uint64_t channel, bool cannot_renew)
+{
+    if (cannot_renew) {
+        disconnect(owner);
+        drain(owner, false);
+        arl_refuse_renewed(owner->engine, owner->now);
+    }
+    arl_connected(owner->engine, channel, owner->now);
+    owner->cannot_renew = cannot_renew;
+    owner->count = 0;
+}
+
 static void step(struct owner *owner, struct fuzz_input *input)
 {
     unsigned lot = fuzz_byte(input);
     switch (lot % 16) {
     case 0:
-        arl_connected(owner->engine, lot / 16 % 2, owner->now);
-        owner->count = 0;
+        reconnect(owner, lot / 16 % 2, lot >= 224);
         break;
     case 1:
         if (lot >= 128) {
             submit(owner, input);
             break;
         }
-        arl_disconnected(owner->engine, owner->now);
-        owner->count = 0;
+        disconnect(owner);
         break;
     case 2:
         arl_unreachable(owner->engine, lot > 200, owner->now, owner->now);
@@ -219,6 +270,8 @@ static void step(struct owner *owner, struct fuzz_input *input)
     case 4:
         if (lot >= 160)
             set_limit(input, owner->handles[lot / 16 % HANDLES]);
+        else if (lot >= 96)
+            rescue(owner, fuzz_byte(input));
         else
             stand_by(owner, input);
         break;
@@ -250,7 +303,7 @@ static void step(struct owner *owner, struct fuzz_input *input)
 /* After a disconnect and a failed dial, each script has had its event. */
 static void end_all_scripts(struct owner *owner)
 {
-    arl_disconnected(owner->engine, owner->now);
+    disconnect(owner);
     arl_unreachable(owner->engine, false, owner->now, owner->now);
     drain(owner, true);
     for (int i = 0; i < SCRIPTS; i++)
