@@ -32,6 +32,18 @@ void judge_rescue_grant(struct task *task)
     task->rescue = (struct rescue_record){.not_before = now + (judge_belief_until(task) - now) / 2};
 }
 
+/* Nothing wakes the thread if a reply shortens a lease or restarts its stall_limit. */
+void judge_rescue_next_check(struct sim *sim, const struct process *process)
+{
+    for (int i = 0; i < sim->plan.tasks; i++) {
+        const struct task *task = &process->tasks[i];
+        if (task->want.renewed && judge_belief_until(task) != 0 &&
+            process->rescue.check_at > process_now(process) + period_of(sim, task) / 3)
+            sim_blame(sim, JUDGE_LIVENESS, "the rescue thread may sleep through the last third of token %u",
+                      task->token);
+    }
+}
+
 void judge_rescue_attempt(struct sim *sim, struct process *process)
 {
     arl_ns now = process_now(process);
@@ -95,14 +107,14 @@ bool judge_rescue_is_hindered(const struct sim *sim, const struct process *proce
 }
 
 /* Returns whether the thread had a sixth of the lease to act in, which is enough for two attempts that are not slow.
- * It retries after a twelfth, checks a new hold halfway, and notices the effect of the loop's reply within a third. */
+ * It retries after a twelfth, checks a new hold halfway, and notices the effect of another reply within a third. */
 static bool had_time(const struct sim *sim, const struct task *task, arl_ns until)
 {
     const struct process *process = task->process;
     arl_ns period = period_of(sim, task), replied_at = clock_shows(&process->clock, process->replied_at);
     arl_ns hindered_until = arl_ns_max(process->rescue.hindered_until, process->paused_until);
     return clock_shows(&process->clock, hindered_until) < until - period / 4 &&
-           task->rescue.held_at < until - period / 3 &&
+           task->rescue.held_at < until - period / 3 && task->rescue.late_reply_at < until - period / 2 &&
            (replied_at <= task->granted_at || replied_at < until - period / 2);
 }
 
@@ -122,5 +134,15 @@ void judge_rescued(struct sim *sim, const struct process *process)
         if (until < arl_ns_min(owed_until, stall_limit_at(task)) && had_time(sim, task, until))
             sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: the rescue thread did not keep token %u", process->index,
                       i, task->token);
+    }
+}
+
+void judge_rescue_watchdog_reply(struct sim *sim, struct process *process, uint32_t token)
+{
+    judge_rescued(sim, process);
+    for (int i = 0; i < sim->plan.tasks; i++) {
+        struct task *task = &process->tasks[i];
+        if (task->token == token && judge_belief_until(task) <= process_now(process))
+            task->rescue.late_reply_at = process_now(process);
     }
 }

@@ -360,6 +360,15 @@ void net_fall_silent(struct sim *sim, struct conn *conn)
     }
 }
 
+void net_delay_replies(struct sim *sim, struct conn *conn, arl_ns delay)
+{
+    conn->last[LANE_REPLIES] += delay;
+    ARL_EACH (struct message, message, &conn->replies) {
+        message->arrives_at = arl_ns_add(arl_ns_max(message->arrives_at, sim->now), delay);
+        agenda_set(&sim->agenda, &message->alarm, message->arrives_at);
+    }
+}
+
 void net_start(struct sim *sim)
 {
     if (sim->net.conns.next == NULL) {

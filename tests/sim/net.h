@@ -80,6 +80,9 @@ void net_close(struct sim *sim, struct conn *conn);
 
 void net_fall_silent(struct sim *sim, struct conn *conn);
 
+/* Adds `delay` (ns) to the replies that are in flight. */
+void net_delay_replies(struct sim *sim, struct conn *conn, arl_ns delay);
+
 /* Writes a command, whose `command`, `request` and `local_at` are set. */
 void net_write(struct sim *sim, struct conn *conn, const struct message *message);
 

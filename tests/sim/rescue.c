@@ -51,6 +51,7 @@ static void ring_check(struct sim *sim, struct alarm *alarm)
         return;
     judge_rescued(sim, process);
     process->rescue.check_at = arl_claim_rescue(process->engine, process_now(process));
+    judge_rescue_next_check(sim, process);
     if (process->rescue.check_at <= process_now(process))
         begin_attempt(sim, process);
     else

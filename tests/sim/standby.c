@@ -116,6 +116,7 @@ static void report(struct sim *sim, struct process *process, const struct messag
 {
     uint8_t id[ARL_TOKEN_SIZE];
     const struct arl_command command = standby_command_of(sim, message, id);
+    judge_rescue_watchdog_reply(sim, process, message->command.token);
     process->core->renewed(process->engine, &command, message->answer.outcome, message->answer.value, barrier,
                            process_now(process));
     judge_renewed(sim, process, message);

@@ -29,11 +29,12 @@ struct wait_record {
 
 /* What judge_rescue.c notes about a hold. All times are in ns, and local. */
 struct rescue_record {
-    arl_ns not_before;   /* until then a new lease is left to the loop */
-    arl_ns held_at;      /* when the acquire returned */
-    arl_ns attempted_at; /* the latest attempt for which the lease was due */
-    arl_ns valid_until;  /* the end of the lease at that attempt */
-    arl_ns sent_at;      /* the latest renewal by the rescue thread */
+    arl_ns not_before;    /* until then a new lease is left to the loop */
+    arl_ns held_at;       /* when the acquire returned */
+    arl_ns late_reply_at; /* the latest reply to the watchdog thread that found the lease expired */
+    arl_ns attempted_at;  /* the latest attempt for which the lease was due */
+    arl_ns valid_until;   /* the end of the lease at that attempt */
+    arl_ns sent_at;       /* the latest renewal by the rescue thread */
 };
 
 struct task {
