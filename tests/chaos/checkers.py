@@ -214,16 +214,24 @@ def check_early_losses(holds: Holds) -> list[str]:
 
 
 def check_watchdog(holds: Holds, faults: FaultHistory) -> list[str]:
-    """Check that a hold survives a blocked event loop, unless another fault may have prevented its renewal."""
-    others = [fault for fault in (*faults.journal, *faults.slow) if fault.kind != "block"]
+    """Check that a hold survives a blocked loop or a kept GIL, unless another fault may have prevented its renewal."""
+    others = [fault for fault in (*faults.journal, *faults.slow) if fault.kind not in ("block", "keep_gil")]
+    # An earlier release renews none of its leases while it keeps the GIL, so they may be about to expire afterwards.
+    others += [
+        FaultRecord("keep_gil", begin, end, hold.worker)
+        for hold in holds
+        if not hold.can_rescue
+        for begin, end in hold.kept_gil
+    ]
     violations = []
     for hold in holds:
-        for begin, end in hold.blocked:
-            after = [held for at, held in hold.checks if at >= end][:1]
-            if after == [False] and not any(_disturbs(fault, hold, begin, end) for fault in others):
-                violations.append(
-                    f"watchdog: {hold.hold} is lost after its loop was blocked from {begin:.4f}"
-                )
+        for thread, stalls in (("watchdog", hold.blocked), ("rescue", hold.kept_gil)):
+            for begin, end in stalls:
+                after = [held for at, held in hold.checks if at >= end][:1]
+                if after == [False] and not any(_disturbs(fault, hold, begin, end) for fault in others):
+                    violations.append(
+                        f"{thread}: {hold.hold} is lost after its loop was blocked from {begin:.4f}"
+                    )
     return violations
 
 

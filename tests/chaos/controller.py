@@ -199,6 +199,7 @@ async def _run(setup: Setup, directory: Path) -> Verdict:
         "acquisitions": len(holds),
         "renewed": sum(hold.renewed for hold in holds),
         "blocked": sum(len(hold.blocked) for hold in holds),
+        "kept the GIL": sum(len(hold.kept_gil) for hold in holds),
         "losses reported": sum(len(hold.loss_reports) for hold in holds),
         "writes accepted": report["counts"].get("accepted", 0),
         "writes refused": report["counts"].get("refused", 0) + report["counts"].get("late", 0),
@@ -207,6 +208,7 @@ async def _run(setup: Setup, directory: Path) -> Verdict:
     faults = Counter(fault.kind for fault in journal)
     if faults["block"]:
         faults["block"] = min(faults["block"], counts["blocked"])  # a worker may ignore the request
+    faults["keep_gil"] = min(faults["keep_gil"], counts["kept the GIL"])
     by_version: dict[Version, list[claims.Claim]] = {version: [] for version in setup.versions}
     for claim in family:
         by_version[setup.version_of(int(claim.hold.partition(".")[0]))].append(claim)

@@ -55,6 +55,7 @@ class Injector:
             "silence": self._silence,
             "migrate": self._migrate,
             "block": self._block,
+            "keep_gil": self._block,
             "delete": self._delete,
             "stop_beyond": self._stop_beyond,
         }
@@ -124,7 +125,7 @@ class Injector:
 
     async def _block(self, fault: Fault, record: FaultRecord) -> bool:
         async with self._busy[fault.worker]:
-            self.workers[fault.worker].block()
+            self.workers[fault.worker].block(keep_gil=fault.kind == "keep_gil")
         return True
 
     async def _stop_beyond(self, fault: Fault, record: FaultRecord) -> bool:

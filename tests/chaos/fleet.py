@@ -83,9 +83,9 @@ class Worker:
         self.process.stdin.write(f"{line}\n".encode())
         self.process.stdin.flush()
 
-    def block(self) -> None:
+    def block(self, *, keep_gil: bool) -> None:
         """Make the worker block its event loop in the next critical section with a short TTL."""
-        self._send("block")
+        self._send("keep_gil" if keep_gil else "block")
 
     def fail_dns(self, seconds: float) -> None:
         """Make the worker's lookups of the server's host name fail for `seconds`."""

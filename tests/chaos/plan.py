@@ -11,17 +11,18 @@ WORKERS = 6
 
 # The kinds of faults, with their shares in percent. Only unsafe faults are meant to cause the loss of a lock.
 SAFE = {
-    "delay": 15,  # all data is delayed
-    "cut": 18,  # connections are closed, possibly in the middle of a reply
+    "delay": 14,  # all data is delayed
+    "cut": 17,  # connections are closed, possibly in the middle of a reply
     "black_hole": 11,  # connections are accepted, but all data is dropped
     "half_open": 13,  # data is dropped in one direction
     "dns_failure": 4,  # connections are closed, and the server's host name cannot be resolved for a while
     "slow_login": 4,  # connections are closed, and the first reply on each new one is delayed
-    "stop": 16,  # a process is suspended, and resumes before its leases expire
+    "stop": 15,  # a process is suspended, and resumes before its leases expire
     "kill": 7,  # a process is killed, and another one started
     "restart": 4,  # the server is killed, and started with its data
     "silence": 4,  # the server is suspended
     "block": 4,  # a critical section blocks its event loop for twice its TTL
+    "keep_gil": 3,  # likewise, in C calls that keep the GIL
 }
 UNSAFE = {
     "delete": 72,  # another client deletes a holder's key

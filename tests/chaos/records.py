@@ -6,6 +6,7 @@ Each line is a JSON list of an event, the name of a hold, a time on the shared c
     entered   fencing token               the register has admitted the holder
     checked   held, lease end             the results of is_locked() and remaining()
     blocked   end                         the hold has blocked the event loop from the event's time until `end`
+    kept_gil  end, can rescue             likewise with the GIL; earlier releases have no rescue thread
     left                                  release() is called next
     lost                                  on_lost was called
     refused                               the register has refused a write
@@ -36,6 +37,8 @@ class Hold:
     number: int = 0  # the register's fencing token
     checks: list[tuple[float, bool]] = field(default_factory=list)  # the times and results of is_locked()
     blocked: list[tuple[float, float]] = field(default_factory=list)
+    kept_gil: list[tuple[float, float]] = field(default_factory=list)
+    can_rescue: bool = True
     left: float | None = None
     loss_reports: list[float] = field(default_factory=list)  # the calls of on_lost
     refused: float | None = None
@@ -96,6 +99,9 @@ def _apply(hold: Hold, event: str, at: float, more: list[Any]) -> None:
             hold.until = max(hold.until, until)
     elif event == "blocked":
         hold.blocked.append((at, more[0]))
+    elif event == "kept_gil":
+        end, hold.can_rescue = more
+        hold.kept_gil.append((at, end))
     elif event == "left":
         hold.left = at
     elif event == "lost":

@@ -1,13 +1,15 @@
 """A worker process. Its tasks acquire locks, write to the register under them, and log the state of their leases.
 
-Its only argument is `Settings` as JSON. The line "block" on stdin makes a critical section block the event loop, and
-"dns_failure SECONDS" makes lookups of the server's host name fail. The process exits when stdin is closed.
+Its only argument is `Settings` as JSON. The line "block" on stdin makes a critical section block the event loop,
+"keep_gil" makes it keep the GIL too, and "dns_failure SECONDS" makes lookups of the server's host name fail.
+The process exits when stdin is closed.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import json
 import random
 import socket
@@ -69,6 +71,12 @@ def lease_end(lock: Redisson) -> float:
             return after + left if left > 0 else 0.0
 
 
+def keep_gil(seconds: float, calls: int) -> None:
+    """Spend `seconds` in C calls that do not release the GIL."""
+    for _ in range(calls):
+        ctypes.PyDLL(None).usleep(round(seconds / calls * 1e6))
+
+
 def handle_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Log the loop's errors as usual, except for connection errors in futures that were never retrieved.
 
@@ -87,7 +95,7 @@ class Worker:
         self._settings = settings
         self._log = Log(Path(settings.log))
         self._finishing = asyncio.Event()
-        self._to_block = 0  # requests to block the loop that are still pending
+        self._to_block: list[str] = []  # requests to block the loop that are still pending
         self._look_up = socket.getaddrinfo
         self._dns_fails_until = 0.0
         socket.getaddrinfo = self._resolve
@@ -120,8 +128,8 @@ class Worker:
 
     def _listen(self, loop: asyncio.AbstractEventLoop) -> None:
         for line in sys.stdin:
-            if line == "block\n":
-                loop.call_soon_threadsafe(self._block_next)
+            if line in ("block\n", "keep_gil\n"):
+                loop.call_soon_threadsafe(self._to_block.append, line.strip())
             else:
                 self._dns_fails_until = now() + float(line.split()[1])
         loop.call_soon_threadsafe(self._finishing.set)
@@ -130,9 +138,6 @@ class Worker:
         if host == HOST and now() < self._dns_fails_until:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return self._look_up("127.0.0.1" if host == HOST else host, *arguments, **named)
-
-    def _block_next(self) -> None:
-        self._to_block += 1
 
     async def _task(self, client: Any, number: int) -> None:
         """Use one random lock after another."""
@@ -204,7 +209,7 @@ class Worker:
             if not held or checked_at >= end or not number or self._finishing.is_set():
                 break
             if self._to_block and ex <= MAX_BLOCKING_TTL:
-                self._block(hold, ex)
+                self._block(hold, ex, rng)
                 continue
             await asyncio.sleep(rng.uniform(0.0, 0.03))  # simulates the latency of the write
             if not await register.ask("write", key, hold, token, number, checked_at, until):
@@ -214,12 +219,15 @@ class Worker:
         await register.ask("leave", key, hold)
         log.add("left", hold, now())
 
-    def _block(self, hold: str, ex: float) -> None:
-        """Block the event loop beyond the TTL, so that only the watchdog thread can renew this process's leases."""
-        self._to_block -= 1
+    def _block(self, hold: str, ex: float, rng: random.Random) -> None:
+        """Block the event loop beyond the TTL, so that only other threads can renew this process's leases."""
         began = now()
-        time.sleep(2 * ex)
-        self._log.add("blocked", hold, began, now())
+        if self._to_block.pop(0) == "block":
+            time.sleep(2 * ex)
+            self._log.add("blocked", hold, began, now())
+        else:
+            keep_gil(2 * ex, calls=rng.choice((1, 8)))
+            self._log.add("kept_gil", hold, began, now(), not self._settings.release)
 
     async def _maybe_extend(self, lock: Redisson, ex: float, rng: random.Random) -> None:
         """In the safe plan, extend some of the leases."""

@@ -383,6 +383,24 @@ def test_a_loss_before_the_end_of_the_lease_is_found() -> None:
     assert checkers.check_early_losses([held("a", 1.0, 2.0, checks=[(1.9, False)])]) != []
 
 
+@pytest.mark.parametrize(
+    ("can_rescue", "fault", "reported"),
+    [(True, "keep_gil", True), (True, "cut", False), (False, "keep_gil", False)],
+)
+def test_a_kept_gil_excuses_only_an_earlier_release(can_rescue: bool, fault: str, reported: bool) -> None:
+    holds = read_holds(
+        lines(
+            ("acquired", "1.0/a", 1.0, "k", "t", 1.0, 2.0),
+            ("kept_gil", "1.0/a", 1.5, 3.5, can_rescue),
+            ("checked", "1.0/a", 3.6, False, 0.0),
+        )
+    )
+    faults = checkers.FaultHistory(
+        [FaultRecord(fault, 1.4, 1.4, "1.0")], holds, [FaultRecord("slow", 1.5, 3.5, "1.0")]
+    )
+    assert bool(checkers.check_watchdog(holds, faults)) == reported
+
+
 def test_a_loss_during_a_blocked_loop_is_found_unless_another_fault_explains_it() -> None:
     hold = held("1.0/a", 1.0, 2.0, blocked=[(1.5, 3.5)], checks=[(1.4, True), (3.6, False)], left=3.7)
 
@@ -568,6 +586,7 @@ def test_a_delayed_request_reaches_the_server_after_a_disconnect() -> None:
         ("overestimates_lease", "unsafe", "stop_beyond", {"register", "intervals"}, set()),
         ("hides_loss", "unsafe", "delete", {"loss"}, {"register", "intervals"}),
         ("has_no_watchdog", "safe", "block", {"watchdog"}, {"register", "intervals", "loss"}),
+        ("has_no_watchdog", "safe", "keep_gil", {"rescue"}, {"register", "intervals", "loss"}),
     ],
 )
 @pytest.mark.wall_clock
@@ -585,3 +604,13 @@ def test_checkers_detect_a_planted_bug(
             break
     assert caught_by <= caught, caught
     assert not caught & not_caught_by, caught
+
+
+# In a full run, another fault is usually close enough to excuse a loss.
+@pytest.mark.slow
+@pytest.mark.exact
+@pytest.mark.wall_clock
+def test_holds_survive_if_a_kept_gil_is_the_only_fault(any_server: Server) -> None:
+    verdict = run_plan(Setup(1, "safe", 2.0, any_server.kind, workers=3, tasks=5, keys=3, only="keep_gil"))
+    assert any(hold.kept_gil and hold.can_rescue for hold in verdict.holds)
+    assert [violation for violation in verdict.violations if not violation.startswith("traffic")] == []
