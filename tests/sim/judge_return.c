@@ -138,12 +138,13 @@ static void judge_released(struct sim *sim, const struct task *task)
     bool confirmed = cleanup->confirmed_at != 0;
     /* The event of the release precedes that of the reset, if the same tick has timed the connection out. */
     const struct silence *silence = &task->process->silence;
-    if (!is_healthy(task->process, cleanup) || (silence->ticking && silence->may_time_out))
+    bool may_reset = silence->ticking && silence->may_time_out;
+    if (!is_healthy(task->process, cleanup))
         return;
     bool slow_leave = confirmed && cleanup->unanswered && now - cleanup->confirmed_at >= LEAVE_TIMEOUT;
     bool expired = !confirmed && now >= cleanup->valid_until; /* the other waiters notice that themselves */
     bool forgotten = sim->now - cleanup->released_at > FORGET_AFTER;
-    if (!cleanup->complete && !slow_leave && !expired && !forgotten)
+    if (!cleanup->complete && !slow_leave && !expired && !forgotten && !may_reset)
         sim_blame(sim, JUDGE_WIRE, "p%d.%d: its release has returned, but token %u still owes a command",
                   task->process->index, task->index, task->token);
     cleanup->complete |= expired;
