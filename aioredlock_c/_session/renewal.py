@@ -78,6 +78,8 @@ async def renew_while_blocked(session: CoreSession) -> None:
     backoff = 0.0
     try:
         while not loop_runs.is_set() and (delay := session._overdue_in()) < math.inf:
+            if session.loop.is_closed():
+                return
             if delay > 0:
                 with contextlib.suppress(asyncio.TimeoutError):
                     async with timeout(delay):

@@ -28,8 +28,11 @@ class TlsSettings(NamedTuple):
     key_file: bytes
     key_password: bytes
 
+    def __repr__(self) -> str:
+        return "TlsSettings(...)"  # error reports show local variables
 
-@dataclass(frozen=True, repr=False)  # it has the password of a key
+
+@dataclass(frozen=True)
 class Peer:
     """What a connected socket does not say about its server. `path` is that of a Unix socket, or empty."""
 

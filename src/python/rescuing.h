@@ -1,4 +1,4 @@
-/* rescuing.h - lets the rescue thread (src/rescue) serve a session for as long as its connection lasts. */
+/* rescuing.h - lets the rescue thread (src/rescue) serve a session on the server of its latest connection. */
 #ifndef PYTHON_RESCUING_H
 #define PYTHON_RESCUING_H
 

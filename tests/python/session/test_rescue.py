@@ -102,6 +102,27 @@ def test_a_lease_that_is_older_than_the_connection(own_server):
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("error", [redis.TimeoutError, redis.ConnectionError])
+def test_a_reconnect_ends_rescues_only_if_it_fails_without_a_timeout(own_server, monkeypatch, error):
+    attempts = []
+
+    async def fail(session):
+        attempts.append(error)
+        raise error
+
+    async def main():
+        async with connected(own_server.url) as client:
+            lock = await held(client, lease=2)
+            monkeypatch.setattr(lock._arl_hold.session.route, "connect_session", fail)
+            own_server.admin().client_kill_filter(user="default", skipme=True)
+            await aeventually(lambda: len(attempts) > 1)
+            keep_gil(2.5)
+            assert lock.is_locked() is (error is redis.TimeoutError)
+            monkeypatch.undo()
+
+    asyncio.run(main())
+
+
 def test_a_custom_connection_is_not_imitated(own_server, caplog):
     class Tunnel(redis.asyncio.Connection):
         pass
