@@ -103,7 +103,8 @@ def _after_fork_in_parent() -> None:
     _forks_finished = _forks_started
     # The main thread resumes after os.fork() has returned, to avoid CPython's warning about threads. If another thread
     # has forked, the main thread may be blocked and the warning is unavoidable, so resume now.
-    if threading.current_thread() is not threading.main_thread():
+    # The same applies if no Python code has called the fork: the master of uWSGI never runs any again.
+    if threading.current_thread() is not threading.main_thread() or sys._getframe().f_back is None:
         _resume()
 
 

@@ -219,3 +219,22 @@ asyncio.run(main())
 @pytest.mark.exact
 def test_scans_of_very_many_leases_leave_the_engine_to_the_application(tls_server):
     assert run(LONG_SCANS, tls_server.server) == "True\n"
+
+
+# Like the master of uWSGI, these handlers fork with Python's hooks and then run no Python code. The last runs first.
+HOST_FORKS = """
+import atexit
+(lock := sync.Lock(redis.from_url(url), "job", lease=1)).acquire()
+os.register_at_fork(after_in_child=lambda: os._exit(0))
+atexit.register(lambda: print(lock.is_locked()))
+atexit.register(time.sleep, 1.6)
+atexit.register(os.fork)
+"""
+
+
+@pytest.mark.wall_clock
+@pytest.mark.skipif(
+    sys.version_info >= (3, 12), reason="an exit handler cannot fork without a warning or an error"
+)
+def test_renewal_continues_after_a_fork_by_the_host_program(tls_server):
+    assert run(HOST_FORKS, tls_server) == "True\n"
