@@ -19,6 +19,7 @@ if sys.platform == "win32":
     raise ImportError("Windows cannot fork")
 
 KEY_SIGNALS = {signal.SIGINT, signal.SIGQUIT}
+SENT_BY_PROCESS = 64  # added to the witness's exit status if the signal has not come from the terminal
 
 
 class Witness:
@@ -50,4 +51,7 @@ def _watch(pipe: int, other_pipes: Iterable[int], wrappers_group: int) -> int:
         os.close(each)
     if not os.read(pipe, 1) and foreground() == os.getpgrp():  # the wrapper was killed
         resume_in_foreground(wrappers_group)
-    return min(signal.sigpending() & KEY_SIGNALS, default=0)
+    number: int = min(signal.sigpending() & KEY_SIGNALS, default=0)
+    if sys.platform == "linux" and number and signal.sigwaitinfo({number}).si_pid != 0:
+        number += SENT_BY_PROCESS
+    return number

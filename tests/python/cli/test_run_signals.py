@@ -354,9 +354,11 @@ def test_ctrl_c_reaches_the_caller_even_if_the_command_handles_it(runs, terminal
 
 
 @slow
-def test_a_signal_for_the_command_alone_does_not_reach_the_caller(terminal):
-    tty = terminal("trap 'echo caller interrupted' INT; RUN -- sh -c 'kill -INT $$'; echo status $?")
-    assert "caller interrupted" not in tty.expect("status 130")
+@linux_only
+@pytest.mark.parametrize("command", ["sh -c 'kill -INT $$'", "timeout -s INT 0.1 sleep 600"])
+def test_a_sigint_that_is_no_ctrl_c_does_not_reach_the_caller(terminal, command):
+    tty = terminal(f"trap 'echo caller interrupted' INT; RUN -- {command}; echo status $?")
+    assert "caller interrupted" not in tty.expect("status 1")
 
 
 @slow
