@@ -7,8 +7,8 @@
 struct task;
 
 struct rescue {
-    bool allowed;    /* the session has a lock connection, as far as its loop knows */
-    int master;      /* the server of that connection */
+    bool allowed;    /* the session has had a lock connection */
+    int master;      /* the server of the latest one */
     arl_ns check_at; /* ns, local, or ARL_NEVER; in the past during an attempt */
     struct alarm check, connect, timeout;
     arl_ns hindered_until; /* ns, true: the end of the latest failed attempt or period without coverage */
@@ -26,7 +26,7 @@ struct rescue {
 
 void rescue_start(struct process *process);
 
-/* The lock connection has opened, or has closed: see src/python/rescuing.c. */
+/* The lock connection has opened, or is replaced by another: see src/python/rescuing.c. */
 void rescue_allow(struct sim *sim, struct process *process);
 void rescue_forbid(struct sim *sim, struct process *process);
 
