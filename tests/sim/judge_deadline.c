@@ -183,6 +183,8 @@ static bool may_time_out(const struct sim *sim, const struct task *task)
     /* After an earlier failure or a rejected grant, the timeout of a connection attempt may apply. */
     bool healthy = process->failed_since < 0 && !process->had_error && !plan_protects(&sim->plan) &&
                    process->conn != NULL && !process->conn->relays && process->connected_at < task->asked_at;
+    if (healthy && !process->served) /* until a connection's first reply, the time counts from the call */
+        return now - asked_at >= sim->plan.reply_timeout;
     if (healthy) /* every reply restarts the timeout, however slow the server is */
         return now - arl_ns_max(asked_at, process->silence.since) >= sim->plan.reply_timeout;
     return now - asked_at >= arl_ns_min(sim->plan.reply_timeout, sim->plan.dial_timeout);
