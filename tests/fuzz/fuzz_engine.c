@@ -153,7 +153,7 @@ static void use(struct owner *owner, struct fuzz_input *input, struct arl_handle
         extend(owner, *handle, fuzz_byte(input));
         break;
     case 4:
-        arl_drop(owner->engine, *handle, owner->now);
+        (owner->now % 2 == 0 ? arl_drop : arl_withdraw)(owner->engine, *handle, owner->now);
         *handle = NULL;
         break;
     case 5:

@@ -33,8 +33,8 @@ READ_ONLY = {
 }
 # These change only fields that the rescue thread does not use.
 OWN_FIELDS = {"disable_queue", "resumed", "set_limit"}
-# The first two are passed to hold_drop, which takes the lock.
-NOT_CALLED = {"abandon", "drop", "claim_rescue", "rescue", "tick"}
+# The first three are passed to hold_drop, which takes the lock.
+NOT_CALLED = {"abandon", "drop", "withdraw", "claim_rescue", "rescue", "tick"}
 
 
 def test_every_function_of_the_engine_is_classified_once():

@@ -13,6 +13,8 @@ const char *coverage_name(enum seen seen)
         [SEEN_DEADLINE_AFTER_FAILURE] = "a wait with a timeout ends after a failure",
         [SEEN_LONG_RENEWED_TTL] = "a queued waiter gets a renewed lock with a TTL above 10 s",
         [SEEN_LONG_TIMED_TTL] = "a queued waiter gets a timed lock with a TTL above 10 s",
+        [SEEN_LATE_GRANT] = "a late grant goes to the newest waiter",
+        [SEEN_DEL_IN_LONG_QUEUE] = "a timed lock is deleted while more processes wait than watch it",
         [SEEN_LIMIT] = "a renewed lock reaches its time limit",
         [SEEN_LIMIT_IN_STALL] = "a time limit passes while the loop is blocked or the process is suspended",
         [SEEN_WATCHDOG_TO_LIMIT] = "the watchdog thread renews a lock up to its time limit",

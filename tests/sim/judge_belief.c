@@ -50,8 +50,10 @@ void judge_key_given(void *ctx, int key, uint32_t token, bool by_queue)
     if (record->restored)
         record->excused = sim->server.keys[key].expires_at;
     sim->queued += by_queue;
-    if (by_queue)
+    if (by_queue) {
         judge_grant(sim, key, token);
+        judge_queue_served(sim, key, token);
+    }
     judge_order(sim, key, token, by_queue);
     judge_key_changed(sim, key);
 }

@@ -106,6 +106,23 @@ void judge_timed_event(struct sim *sim, const struct task *task, const struct ar
         judge_giving_up(sim, task);
 }
 
+void judge_watchers(struct sim *sim, int key)
+{
+    const struct server_key *queue = &sim->server.keys[key];
+    if (!sim->plan.outside_only || sim->plan.timed < 100 || sim->plan.mixed || sim->server.twins)
+        return;
+    for (int i = 0; i < queue->count && i < sim->server.watchers; i++) {
+        struct token *token = ledger_token(&sim->ledger, queue->entries[i].token);
+        if (token->queue.watches_since == 0)
+            token->queue.watches_since = sim->now;
+        arl_ns since = arl_ns_max(token->queue.watches_since, token->executed_at);
+        if (sim->now - since > DEL_SEEN_IN && sim->records[key].disturbed < since - HEARTBEAT_WITHIN &&
+            is_prompt(sim, &sim->processes[token->process], since))
+            sim_blame(sim, JUDGE_LIVENESS, "token %u is a watcher of k%d, but checks it too rarely",
+                      queue->entries[i].token, key);
+    }
+}
+
 static void ring_deleted(struct sim *sim, struct alarm *alarm)
 {
     int key = (int)(ALARM_OF(alarm, struct key_record, deleted) - sim->records);
@@ -131,8 +148,10 @@ void judge_deleted(struct sim *sim, int key)
         !(held->token != LEDGER_NOBODY && held->timed && held->by_queue && held->count > 0))
         return;
     /* If the network has dropped that push, they learn of it with their next heartbeat. */
-    if (sim->plan.timed < 100 && sim->records[key].disturbed > sim->now - HEARTBEAT_WITHIN)
+    bool needs_push = sim->plan.timed < 100 || sim->server.watchers < sim->plan.processes;
+    if (needs_push && sim->records[key].disturbed > sim->now - HEARTBEAT_WITHIN)
         return;
+    sim->seen[SEEN_DEL_IN_LONG_QUEUE] |= sim->plan.outside_only && held->count > sim->server.watchers;
     sim->records[key].deleted.ring = ring_deleted;
     agenda_set(&sim->agenda, &sim->records[key].deleted, sim->now + DEL_SEEN_IN);
 }
