@@ -31,7 +31,7 @@ CHANNEL_PREFIX = "arl:"
 CHANNEL_PATTERN = "arl:*"  # for an ACL, and for PUBSUB
 OWNER_CHANNEL_PATTERN = "arl:??????:*"
 SAMPLE_CHANNELS = tuple(f"arl:{number:x}" for number in range(64))  # no process subscribes to these
-OFFER_PREFIX = "arl-offer:"  # before a process's ID, in the message with which a board offers it a permit
+OFFER_PREFIX = "arl-offer:"  # before the recipient, in the offer of a permit and in an invitation to readers
 
 _HASH_TAG = re.compile(r"[^{]*\{[^}]+\}")
 

@@ -5,7 +5,12 @@ import hashlib
 import pytest
 
 from aioredlock_c import _core, _keys
-from aioredlock_c._primitives.read_write.scripts import DRAIN_READERS, LIST_READERS, UPDATE_READERS
+from aioredlock_c._primitives.read_write.scripts import (
+    DRAIN_READERS,
+    INVITE_READERS,
+    LIST_READERS,
+    UPDATE_READERS,
+)
 from aioredlock_c._primitives.semaphore.scripts import PEEK_BOARD, UPDATE_BOARD
 from aioredlock_c._queries.queries import FENCE_SCRIPT
 from aioredlock_c._session.misconfiguration import EXCHANGE_SETTINGS
@@ -55,6 +60,7 @@ def test_the_scripts_that_keep_shared_state():
         "DRAIN_READERS": DRAIN_READERS.text,
         "EXCHANGE_SETTINGS": EXCHANGE_SETTINGS,
         "FENCE_SCRIPT": FENCE_SCRIPT,
+        "INVITE_READERS": INVITE_READERS.text,
         "LIST_READERS": LIST_READERS.text,
         "PEEK_BOARD": PEEK_BOARD.text,
         "UPDATE_BOARD": UPDATE_BOARD.text,
@@ -65,6 +71,7 @@ def test_the_scripts_that_keep_shared_state():
         "DRAIN_READERS": "9e4ba45a09755ad8fc18e725caa7c837d6a1e96e",
         "EXCHANGE_SETTINGS": "42face341e4dd2340120823653979741a4c0cbb4",
         "FENCE_SCRIPT": "75914ba3b17c87e6e90a8deba4be638f6971b3c7",
+        "INVITE_READERS": "566f6cfebcf3f4dc91ec402c658db5f0f05754d5",
         "LEGACY_TERM": "b1a9f071a07983279fa6f6346a6fffd73e504422",
         "LIST_READERS": "e676ec5e07ef4f7fd38ff90da074688af758f772",
         "PEEK_BOARD": "596d6772f3ea5956c27e1bdaeded2ff85f662caf",
