@@ -68,9 +68,10 @@ void arl_barrier_sent(struct arl_engine *engine, struct arl_request *request, ar
 
 /* ---- replies ---- */
 
+/* Returns whether the reply says that K is ours. */
 static bool is_positive(enum arl_verb verb, int64_t value)
 {
-    return verb == ARL_JOIN || verb == ARL_STAY ? value == 0 : value > 0;
+    return verb == ARL_JOIN || verb == ARL_STAY ? value == ARL_QUEUE_OURS : value >= ARL_KEY_OURS;
 }
 
 static bool serves_waiters(const struct arl_token *token)
@@ -98,7 +99,7 @@ bool arl_barrier_intercept(struct arl_engine *engine, struct arl_request *reques
 arl_ns arl_barrier_valid_from(const struct arl_engine *engine, const struct arl_barrier_replies *replies,
                               arl_ns now)
 {
-    if (replies->acknowledged < engine->barrier.replicas || replies->term_ms < 0) /* rule P1 */
+    if (replies->acknowledged < engine->barrier.replicas || replies->term_ms <= ARL_TERM_NONE) /* rule P1 */
         return ARL_NEVER;
     return now - arl_ns_min(replies->term_ms, MAX_TERM_MS) * SERVER_MS;
 }
@@ -171,7 +172,7 @@ static void settle_batch(struct arl_engine *engine, enum arl_outcome outcome, in
 {
     struct arl_barrier *barrier = &engine->barrier;
     const struct arl_barrier_replies replies = {barrier->acknowledged,
-                                                outcome == ARL_EXECUTED ? term_ms : -1};
+                                                outcome == ARL_EXECUTED ? term_ms : ARL_TERM_NONE};
     arl_ns valid_from = arl_barrier_valid_from(engine, &replies, now);
     const struct arl_verdict verdict = explain(barrier, outcome, valid_from, now);
     bool has_written = false;
@@ -192,7 +193,7 @@ static void settle_batch(struct arl_engine *engine, enum arl_outcome outcome, in
             arl_command_rejected(engine, token, &verdict, now);
         }
     }
-    adapt_replica_timeout(engine, replies.term_ms >= 0, has_written);
+    adapt_replica_timeout(engine, replies.term_ms > ARL_TERM_NONE, has_written);
 }
 
 void arl_barrier_on_reply(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,

@@ -129,19 +129,23 @@ static void begin_renewing(struct attempt *a)
 
 /* ---- replies ---- */
 
-/* For a precondition, the value is whether it is met. */
+/* A precondition has the value ARL_KEY_OURS if it is met, and otherwise ARL_KEY_TAKEN. */
 static int64_t value_of(enum arl_verb verb, const struct resp_reply *reply)
 {
     if (reply->error != NULL)
         return NO_VALUE;
-    if (verb == ARL_SCRIPT)
-        return reply->list_length == sizeof(uint32_t) + 1 && reply->list[sizeof(uint32_t)] == '1';
+    if (verb == ARL_SCRIPT) {
+        const bool is_met =
+            reply->list_length == sizeof(uint32_t) + 1 && reply->list[sizeof(uint32_t)] == '1';
+
+        return is_met ? ARL_KEY_OURS : ARL_KEY_TAKEN;
+    }
     return reply->value;
 }
 
 static void on_setup_reply(struct attempt *a, int64_t value)
 {
-    if (value <= 0)
+    if (value < ARL_KEY_OURS) /* any reply but OK, because it was parsed like a reply to TRY */
         a->stage = ENDED;
     else if (--a->setup_replies == 0)
         begin_renewing(a);
@@ -285,7 +289,8 @@ bool attempt_deliver(const struct attempt *a)
     bool has_counted = false, is_allowed = true;
 
     for (const struct request *each = a->requests; each != NULL; each = each->next) {
-        const bool is_positive = each->reply > 0; /* rule R1: no other reply reaches the engine */
+        /* Rule R1: no other reply reaches the engine. */
+        const bool is_positive = each->reply >= ARL_KEY_OURS;
 
         if (each->command.token != NULL && is_positive && is_allowed)
             has_counted |= LOCKED(bool, arl_renewed(settings->engine, &each->command, ARL_EXECUTED,
