@@ -1,6 +1,8 @@
 /* events.h - applies the engine's events to holds and awaitables immediately.
  *
- * Nothing here calls Python code, so the engine's state and this layer's state never diverge. */
+ * Nothing here calls Python code, so the engine's state and this layer's state never diverge. An event that
+ * needs Python code is appended to the session's `pending_events`, and dispatch.c delivers it later. Each entry
+ * is a tuple (method name, receiver, *arguments), whose receiver is the session or a hold. */
 #ifndef PYTHON_EVENTS_H
 #define PYTHON_EVENTS_H
 
