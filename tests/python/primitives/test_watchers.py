@@ -28,14 +28,12 @@ def run_script(server, verb, key, token, *flags, queue=None):
     return server.admin().eval(_core._scripts()["QUEUE"][0], 2, *keys, verb, token, "a0", 10_000, *flags)
 
 
-@pytest.mark.parametrize(
-    ("group", "flags", "shortest"), [(TIMED, (), 400), (TIMED, ("1",), 400), (RENEWED, ("1",), 1000)]
-)
-def test_the_interval_grows_with_the_place(server, key, group, flags, shortest):
-    """The flag is that of a cluster, where waiters also check whether the key has moved."""
-    server.admin().set(key, new_token(group), px=600_000)
+@pytest.mark.parametrize(("flags", "longest"), [((), 1500), (("1",), 1000)], ids=["server", "cluster"])
+def test_the_interval_grows_with_the_place(server, key, flags, longest):
+    """On a cluster, each waiter must also notice soon that the key has moved to another node."""
+    server.admin().set(key, new_token(TIMED), px=600_000)
     tokens = [new_token(TIMED) for _ in range(30)]
-    expected = [max(shortest, 50 * place) for place in range(1, 31)]
+    expected = [min(max(400, 50 * place), longest) for place in range(1, 31)]
     for verb in "JOIN", "STAY":
         assert [run_script(server, verb, key, token, *flags) for token in tokens] == expected
     server.admin().delete(*server.admin().keys(f"{key}*"))
