@@ -47,7 +47,7 @@ def test_jobs_take_turns_without_stalls(any_server, job):
         redis.Redis(HOST, server.port, socket_timeout=None) as client,
     ):
         queue = rq.Queue(connection=client)
-        jobs = [queue.enqueue(f"project.test_rq.{job}", server.port) for _ in range(JOBS)]
+        jobs = [queue.enqueue(f"frameworks.test_rq.{job}", server.port) for _ in range(JOBS)]
         command = [sys.executable, "-m", "rq.cli", "worker", "-u", f"redis://{HOST}:{server.port}"]
         with contextlib.ExitStack() as stack:
             for _ in range(WORKERS):
