@@ -8,15 +8,9 @@ import shlex
 import sys
 from collections.abc import Iterable, Mapping
 
-from redis.exceptions import RedisError
-
 from .._log import printable
 
 EXIT_OK, EXIT_FREE, EXIT_ERROR = 0, 1, 2
-
-
-class CommandError(RedisError):
-    """A failure whose message is written for the operator and contains no credentials."""
 
 
 def shell_word(text: str) -> str:
@@ -47,24 +41,6 @@ def note_if_pattern(name: str) -> None:
             f"'{name}' was read as the name of one lock, not as a pattern. "
             f"To list the locks that match it, use: who --match={shell_word(name)}"
         )
-
-
-def _rounded_age(seconds: int) -> str:
-    """Describe an age in minutes, because a token's timestamp is accurate only to 16 s."""
-    if seconds < 45:
-        return "less than a minute"
-    hours, minutes = divmod(round(seconds / 60), 60)
-    return f"about {hours} h {minutes} min" if hours else f"about {minutes} min"
-
-
-def lease_summary(age: int | None, ttl_ms: int, waiting: int | None) -> str:
-    """Describe a lease. `age` is in seconds; None means unknown."""
-    since = "" if age is None else f"requested {_rounded_age(age)} ago; "
-    expiry = "for ever" if ttl_ms < 0 else f"for {ttl_ms / 1000:.1f} s, unless it is renewed"
-    if waiting is None:
-        return f"{since}{expiry}; the queue could not be read"
-    waiters = "1 process waits" if waiting == 1 else f"{waiting} processes wait"
-    return f"{since}{expiry}; {waiters} in the queue"
 
 
 class StatusLine:

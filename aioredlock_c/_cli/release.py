@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from redis.asyncio import Redis
 
+from .._admin.database import Database
+from .._admin.entries import MAX_TOKEN_BYTES, KeyEntry, Kind, Role
+from .._admin.errors import CommandError
+from .._admin.lookup import Candidates, look_up
+from .._admin.revoke import Notification, Outcome, notify, revoke
+from .._admin.roles import remove_reader_id
 from .._log import printable
-from .database import Database
-from .entries import MAX_TOKEN_BYTES, KeyEntry, Kind, Role
-from .lookup import Candidates, look_up
-from .output import EXIT_ERROR, EXIT_FREE, EXIT_OK, CommandError, note, note_if_pattern, shell_word
-from .revoke import Notification, Outcome, notify, revoke
-from .roles import remove_reader_id
+from .output import EXIT_ERROR, EXIT_FREE, EXIT_OK, note, note_if_pattern, shell_word
 
 _RELEASED = "{key} is free now, or the next one has it. Its holder was: {owner}.\n"
 FORCED = _RELEASED + (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import cast
 from urllib.parse import SplitResult
@@ -13,9 +13,9 @@ from redis.asyncio.connection import parse_url
 from redis.asyncio.sentinel import MasterNotFoundError
 from redis.exceptions import AuthenticationError, NoPermissionError, RedisError, ResponseError
 
+from .._admin.errors import CommandError, sentinels_of
+from .._admin.node import Address
 from .._clients.errors import is_permanent
-from .node import Address
-from .output import CommandError
 
 DEFAULT_PORT = 26379
 CREDENTIAL_OPTIONS = {"sentinel_username": "username", "sentinel_password": "password"}
@@ -41,12 +41,6 @@ def primary_client(
     manager = Sentinel(addresses, sentinel_kwargs=shared | credentials | {"retry": None})
     client: Redis = manager.master_for(service, **options)  # type: ignore[arg-type]
     return client
-
-
-def sentinels_of(client: Redis) -> Sequence[Redis]:
-    """Return the clients through which a client finds its primary. Without Sentinel there are none."""
-    pool = client.connection_pool
-    return pool.sentinel_manager.sentinels if isinstance(pool, SentinelConnectionPool) else ()
 
 
 @asynccontextmanager

@@ -10,6 +10,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from redis.asyncio import Redis, RedisCluster
 
 from ... import protect_locks
+from ..._admin.database import Database
+from ..._admin.errors import CommandError, describe_error
 from ..._clients.errors import is_permanent, is_transient
 from ..._compat import clock
 from ..._keys import AT_LEAST_SUFFIX
@@ -17,9 +19,7 @@ from ...exceptions import LockLostError
 from ...lock import Lock
 from ...semaphore import Semaphore
 from .. import sentinels
-from ..database import Database
-from ..output import CommandError
-from ..urls import SOCKET_TIMEOUT, describe_error, normalized, shown
+from ..urls import SOCKET_TIMEOUT, normalized, shown
 from .options import RunOptions
 from .outcome import report
 

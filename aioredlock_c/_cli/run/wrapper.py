@@ -12,11 +12,12 @@ from collections.abc import Awaitable
 
 from redis.asyncio import Redis
 
+from ..._admin.errors import describe_error
 from ..._compat import clock, threads
 from ..._keys import AT_LEAST_SUFFIX
 from ...exceptions import LockLostError, LockNotAcquiredError
 from ...lock import Lock
-from ..urls import describe_error, shown
+from ..urls import shown
 from .job import FORWARDED_SIGNALS, Job
 from .locking import TooSoonError, holding
 from .options import RunOptions

@@ -11,7 +11,7 @@ from support.protected import SlowLink, await_replicas, end_grace_period, suspen
 from support.servers import HOST, running_server
 from support.waiting import eventually
 
-from aioredlock_c._cli import protection_trial
+from aioredlock_c._cli.check import protection_trial
 from aioredlock_c._session.term_key import term_command
 from aioredlock_c.sync import Lock, protect_locks
 

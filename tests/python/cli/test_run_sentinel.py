@@ -12,7 +12,7 @@ from support.sentinels import NAME, watched_master
 from support.servers import HOST, free_port, running_server, start_server
 
 from aioredlock_c.__main__ import main, shown
-from aioredlock_c._cli.sentinels import sentinels_of
+from aioredlock_c._admin.errors import sentinels_of
 from aioredlock_c._cli.urls import client_for
 
 runs = running.runs

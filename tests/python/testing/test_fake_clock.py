@@ -9,7 +9,8 @@ import redis
 from support.waiting import eventually, iterations
 
 import aioredlock_c
-from aioredlock_c import Lock, LockLostError, _core, _fake_clock, stats, sync, testing
+from aioredlock_c import Lock, LockLostError, _core, stats, sync, testing
+from aioredlock_c._testing import fake_clock
 
 TIMEOUT = 30  # seconds of real time
 
@@ -60,7 +61,7 @@ class App:
 @pytest.fixture
 def locks(monkeypatch):
     monkeypatch.setattr(
-        _fake_clock, "BLOCKED_TIMEOUT", 600
+        fake_clock, "BLOCKED_TIMEOUT", 600
     )  # a busy machine must not make a loop seem blocked
     with testing.server() as server:
         yield server
@@ -373,7 +374,7 @@ def test_a_loop_that_always_has_a_command_in_flight_does_not_stop_the_clock(lock
                 async with Lock(None, name):
                     pass
 
-    monkeypatch.setattr(_fake_clock, "BLOCKED_TIMEOUT", 0.01)
+    monkeypatch.setattr(fake_clock, "BLOCKED_TIMEOUT", 0.01)
     stop = threading.Event()
     with app.holding(Lock(None, "x")):
         workers = [app.start(work(number)) for number in range(8)]

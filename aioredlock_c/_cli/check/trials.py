@@ -11,8 +11,9 @@ from contextlib import suppress
 
 from redis.exceptions import InvalidResponse, RedisError
 
-from .. import _core
-from .._keys import (
+from ... import _core
+from ..._admin.node import Reply, expect
+from ..._keys import (
     BOARD_ROLES,
     CHANNEL_PATTERN,
     CHANNEL_PREFIX,
@@ -24,14 +25,13 @@ from .._keys import (
     queue_key,
     related_key,
 )
-from .._primitives.read_write import scripts as reader_scripts
-from .._primitives.semaphore import scripts as board_scripts
-from .._primitives.semaphore.permits import MAX_WITHOUT_BOARD
-from .._session.probe import CAN_QUEUE, QUEUE_LIST_COMMANDS, pubsub_commands
-from .._session.shards import has_unreachable_channels
-from .._transport.renewability import CAN_RENEW
+from ..._primitives.read_write import scripts as reader_scripts
+from ..._primitives.semaphore import scripts as board_scripts
+from ..._primitives.semaphore.permits import MAX_WITHOUT_BOARD
+from ..._session.probe import CAN_QUEUE, QUEUE_LIST_COMMANDS, pubsub_commands
+from ..._session.shards import has_unreachable_channels
+from ..._transport.renewability import CAN_RENEW
 from .findings import Finding, Status
-from .node import Reply, expect
 from .scratch import DECLARE, Scratch, denies_key
 
 _SAMPLE_ID = "0" * 32  # in the place of a reader's ID or a waiter's token

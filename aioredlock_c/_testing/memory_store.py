@@ -10,12 +10,12 @@ from typing import NamedTuple, TypeAlias
 
 from redis.exceptions import ResponseError
 
-from . import _core
-from ._compat.clock import lease_time
-from ._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, related_key
-from ._primitives.read_write.scripts import DRAIN_READERS, LIST_READERS, UPDATE_READERS
-from ._queries.queries import FENCE_SCRIPT, KEY_TTL
-from ._transport.renewability import CAN_RENEW
+from .. import _core
+from .._compat.clock import lease_time
+from .._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, related_key
+from .._primitives.read_write.scripts import DRAIN_READERS, LIST_READERS, UPDATE_READERS
+from .._queries.queries import FENCE_SCRIPT, KEY_TTL
+from .._transport.renewability import CAN_RENEW
 
 TAKEN = "somebody else"  # the value of keys that the test has taken, and the ID of the test's reader
 UUID_LENGTH = 36

@@ -11,8 +11,8 @@ from .. import _core
 from .._keys import CHANNEL_PATTERN, SAMPLE_CHANNELS
 from .database import Database
 from .entries import KeyEntry
+from .errors import CommandError
 from .node import expect, redirect_in
-from .output import CommandError
 
 
 class Outcome(Enum):

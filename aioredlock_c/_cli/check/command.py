@@ -9,12 +9,14 @@ from dataclasses import asdict, dataclass, field, replace
 from redis.asyncio import Redis
 from redis.exceptions import NoPermissionError, RedisError
 
-from .._keys import queue_key
-from .._log import printable
-from .._session import rescue
-from .._transport.detect import route_of
+from ..._admin.database import Database
+from ..._admin.node import NodeConnection
+from ..._keys import queue_key
+from ..._log import printable
+from ..._session import rescue
+from ..._transport.detect import route_of
+from ..output import EXIT_OK, print_json
 from . import trials
-from .database import Database
 from .findings import (
     ASK_THE_SERVER,
     Finding,
@@ -28,8 +30,6 @@ from .findings import (
     with_advice,
     with_server_count,
 )
-from .node import NodeConnection
-from .output import EXIT_OK, print_json
 from .protection_trial import try_protection
 from .scratch import Scratch
 

@@ -7,8 +7,9 @@ from dataclasses import replace
 
 from redis.exceptions import NoPermissionError, RedisError
 
-from .. import _core
-from .._keys import (
+from ... import _core
+from ..._admin.node import Reply, expect, is_not_served
+from ..._keys import (
     LEGACY_TERM_KEY,
     SAMPLE_KEYS,
     TERM_KEY,
@@ -17,10 +18,9 @@ from .._keys import (
     legacy_cluster_term_key,
     tagged_term_key,
 )
-from .._session import shards
-from .._session.term_key import first_served_key, standalone_term_key
+from ..._session import shards
+from ..._session.term_key import first_served_key, standalone_term_key
 from .findings import Finding, Status
-from .node import Reply, expect, is_not_served
 from .scratch import Scratch
 
 # A lock's first WAIT, as in `arl_engine_usual_replica_timeout` of src/core/data.h.

@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeAlias, TypeVar
 from redis import exceptions
 from redis.asyncio import Connection, ConnectionPool
 
-from .output import CommandError
+from .errors import CommandError
 
 Address: TypeAlias = tuple[str, int]
 Command: TypeAlias = tuple[str | bytes | int, ...]

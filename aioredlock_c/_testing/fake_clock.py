@@ -12,12 +12,12 @@ import threading
 from collections.abc import Callable
 from time import sleep  # applications' tests replace time.sleep
 
-from . import _core
-from ._compat.clock import lease_time
-from ._compat.event_loop import running_loop
-from ._memory_store import MemoryStore, as_text
-from ._session.renewal import NO_BARRIER, Lease, report_renewal
-from ._session.session import Session
+from .. import _core
+from .._compat.clock import lease_time
+from .._compat.event_loop import running_loop
+from .._session.renewal import NO_BARRIER, Lease, report_renewal
+from .._session.session import Session
+from .memory_store import MemoryStore, as_text
 
 BLOCKED_TIMEOUT = 0.5  # seconds of real time that the clock waits for a loop to catch up
 POLL_INTERVAL = 0.00005  # seconds between two checks of a loop on another thread

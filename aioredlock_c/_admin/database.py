@@ -12,9 +12,8 @@ from redis.exceptions import NoPermissionError, ResponseError
 
 from .._keys import queue_key, slot_probe_key
 from .._transport.resp import strings_in
+from .errors import CommandError, describe_error
 from .node import Address, Command, NodeConnection, Reply, expect, redirect_in
-from .output import CommandError
-from .urls import describe_error
 
 MAX_REDIRECTS = 5
 

@@ -11,7 +11,7 @@ from redis.exceptions import NoPermissionError
 from .._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, permit_key, related_key
 from .database import Database
 from .entries import KeyEntry, Kind, count_permit_waiters, read_entries
-from .output import CommandError
+from .errors import CommandError
 from .roles import assign_roles, read_parts
 from .scan import count_keys, scan_keys
 

@@ -10,8 +10,8 @@ from redis.exceptions import RedisError
 from .._keys import PERMIT_INFIX, PERMIT_KEY, REDISSON_PREFIX
 from .database import Database
 from .entries import MAX_TOKEN_BYTES, MISSING, KeyEntry, Kind, classify, count_permit_waiters, read_entries
+from .errors import CommandError
 from .node import NodeConnection, expect
-from .output import CommandError
 from .roles import assign_roles
 
 PAGE = 1000  # keys per SCAN; the script occupies the server for a few milliseconds

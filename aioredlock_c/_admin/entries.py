@@ -15,7 +15,6 @@ from .. import _keys
 from ..owner import owner_in
 from .database import Database
 from .node import expect, is_wrong_type
-from .output import lease_summary
 
 MAX_TOKEN_BYTES = 255  # one more byte is read, to detect longer values
 MISSING = -2  # PTTL's reply
@@ -53,6 +52,24 @@ class Role(Enum):
     # The server cannot tell whether the only reader, in the writer's process, is the writer itself.
     WRITER_WITH_READER = "writer, waiting for a reader or also reading"
     TURN = "next in line"
+
+
+def _rounded_age(seconds: int) -> str:
+    """Describe an age in minutes, because a token's timestamp is accurate only to 16 s."""
+    if seconds < 45:
+        return "less than a minute"
+    hours, minutes = divmod(round(seconds / 60), 60)
+    return f"about {hours} h {minutes} min" if hours else f"about {minutes} min"
+
+
+def lease_summary(age: int | None, ttl_ms: int, waiting: int | None) -> str:
+    """Describe a lease. `age` is in seconds; None means unknown."""
+    since = "" if age is None else f"requested {_rounded_age(age)} ago; "
+    expiry = "for ever" if ttl_ms < 0 else f"for {ttl_ms / 1000:.1f} s, unless it is renewed"
+    if waiting is None:
+        return f"{since}{expiry}; the queue could not be read"
+    waiters = "1 process waits" if waiting == 1 else f"{waiting} processes wait"
+    return f"{since}{expiry}; {waiters} in the queue"
 
 
 @dataclass(slots=True)

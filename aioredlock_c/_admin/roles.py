@@ -9,8 +9,8 @@ from redis.exceptions import NoPermissionError
 from .._keys import READ_WRITE_KEY, READERS, TURN, related_key
 from .database import Database
 from .entries import MISSING, KeyEntry, Kind, Role, read_entries
+from .errors import CommandError
 from .node import expect, is_wrong_type
-from .output import CommandError
 
 ALL_MEMBERS = 2**31 - 1  # SRANDMEMBER, unlike SMEMBERS, is among the permissions of the lock itself
 PROCESS_TAG = slice(6)  # of a token

@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS
 from redis.exceptions import NoPermissionError, RedisError, ResponseError
 
-from .._keys import check_prefix
-from .database import Database
+from ..._admin.database import Database
+from ..._admin.node import Command, NodeConnection, expect, is_not_served, redirect_in
+from ..._keys import check_prefix
 from .findings import Finding, Status
-from .node import Command, NodeConnection, expect, is_not_served, redirect_in
 
 MAX_NAME_ATTEMPTS = 20 * REDIS_CLUSTER_HASH_SLOTS  # enough for a node with a single slot
 

@@ -1,0 +1,1 @@
+"""The `check` command. Start reading at `command`."""

@@ -1,0 +1,1 @@
+"""The data and the clock of `testing.server()`."""
