@@ -1,6 +1,5 @@
 # Sourced by .ci/run: runs stages, stops at the first one that fails, and always ends with the real results.
 set -euo pipefail
-shopt -s inherit_errexit
 
 logs=$PWD/build/ci
 rm -rf "$logs"

@@ -130,7 +130,7 @@ package()
     apk:compiler) echo gcc musl-dev ;;
     apk:cmocka) echo cmocka-dev ;;
     brew:python | brew:venv | brew:headers) echo python ;;
-    brew:cmocka) echo cmocka ;;
+    brew:cmocka) echo cmocka pkgconf ;; # on ARM, the compiler does not search Homebrew's folders
     brew:clang) echo llvm ;;
     *:compiler) echo gcc ;;
     *) echo "$1" ;;
