@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import uuid
 from typing import Any
 
@@ -143,16 +144,19 @@ def test_an_application_key_named_like_a_queue_is_left_alone(run: Run, any_serve
 
 COUNTING = """
 import asyncio, sys
-import redis.asyncio
 from support.clients import close_client
 
 async def main(kind, port, key, tasks, goal):
-    if kind == "old":
-        from support.old_client import old_lock_and_client
-        lock_class, client = old_lock_and_client(port)
+    if kind == "aioredlock-py":
+        from aioredis import Redis
+        from aioredlock_py import Redisson as lock_class
+    elif kind == "test-double":
+        from redis.asyncio import Redis
+        from support.old_client import OldLock as lock_class
     else:
+        from redis.asyncio import Redis
         from aioredlock_c import Redisson as lock_class
-        client = redis.asyncio.Redis(port=port)
+    client = Redis(port=port)
 
     async def one():
         done = 0
@@ -174,10 +178,23 @@ asyncio.run(main(sys.argv[1], int(sys.argv[2]), sys.argv[3], int(sys.argv[4]), i
 """
 
 
-@pytest.mark.slow
+needs_aioredis = pytest.mark.skipif(
+    sys.version_info >= (3, 11), reason="the real aioredlock-py needs Python 3.10"
+)
+
+
+# The case with the real package is not marked slow, because on Python 3.10 the default CI run has only the quick tier.
+@pytest.mark.parametrize(
+    "old",
+    [
+        pytest.param("aioredlock-py", marks=needs_aioredis),
+        pytest.param("test-double", marks=pytest.mark.slow),
+    ],
+)
+@pytest.mark.portable
 @pytest.mark.mutual_exclusion
-def test_processes_of_both_packages_lose_no_increment(any_server: Server, key: str) -> None:
-    shares = [("old", 1, 15), ("old", 1, 15), ("ours", 1, 60), ("ours", 5, 30)]
+def test_processes_of_both_packages_lose_no_increment(any_server: Server, key: str, old: str) -> None:
+    shares = [(old, 1, 15), (old, 1, 15), ("ours", 1, 60), ("ours", 5, 30)]
     flags = ("-X", "dev")  # no -W error, because aioredis causes warnings
     programs = [
         start(COUNTING, kind, any_server.port, key, tasks, goal, flags=flags) for kind, tasks, goal in shares

@@ -232,6 +232,7 @@ atexit.register(os.fork)
 """
 
 
+@pytest.mark.portable
 @pytest.mark.wall_clock
 @pytest.mark.skipif(
     sys.version_info >= (3, 12), reason="an exit handler cannot fork without a warning or an error"

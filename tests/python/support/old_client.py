@@ -6,7 +6,6 @@ import asyncio
 import random
 import uuid
 from types import TracebackType
-from typing import Any
 
 import redis.asyncio
 
@@ -46,13 +45,3 @@ class OldLock:
         while True:
             await asyncio.sleep(0.667 * self._ex)
             await self._client.eval(RENEW, 1, self._name, self._token, self._ex)
-
-
-def old_lock_and_client(port: int) -> tuple[Any, Any]:
-    """Return aioredlock-py's lock class and an aioredis client if they can be imported, or else the test double."""
-    try:
-        import aioredis
-        from aioredlock_py import Redisson as Original
-    except (ImportError, TypeError):  # aioredis 2.0.1 raises TypeError from Python 3.11 on
-        return OldLock, redis.asyncio.Redis(port=port)
-    return Original, aioredis.Redis(port=port)
