@@ -12,7 +12,7 @@
 
 static struct arl_random dice = {1};
 
-static void belief_ends_before_the_server_does(void **state)
+static void a_lease_ends_before_its_key_expires(void **state)
 {
     (void)state;
     struct arl_lease lease;
@@ -23,7 +23,7 @@ static void belief_ends_before_the_server_does(void **state)
     assert_int_equal(lease.valid_until, 1010 * ARL_SECOND - 102 * ARL_MS);
 }
 
-static void no_renewal_is_far_away(void **state)
+static void a_long_lease_is_renewed_within_a_minute(void **state)
 {
     (void)state;
     struct arl_lease lease;
@@ -68,7 +68,7 @@ static void a_ttl_may_be_too_short_for_slots(void **state)
     assert_int_equal(planned(1, true, &dice, HOUR), HOUR);
 }
 
-static void a_longer_ttl_is_asked_for_at_once(void **state)
+static void a_longer_ttl_is_requested_at_once(void **state)
 {
     (void)state;
     struct arl_lease lease;
@@ -76,13 +76,13 @@ static void a_longer_ttl_is_asked_for_at_once(void **state)
     arl_lease_assign(&lease, 60 * ARL_SECOND, true, &dice, ARL_SECOND);
     assert_int_equal(lease.renew_at, ARL_SECOND);
     arl_lease_assign(&lease, 11 * ARL_SECOND, false, &dice,
-                     2 * ARL_SECOND); /* a fixed one begins with all of its time */
+                     2 * ARL_SECOND); /* a timed lock begins with its full TTL */
     assert_int_equal(arl_lease_renewal_sent(&lease, 0), 11 * ARL_SECOND);
     arl_lease_assign(&lease, 9 * ARL_SECOND, false, &dice, ARL_SECOND / 10);
     assert_int_equal(arl_lease_renewal_sent(&lease, 0), ARL_MS);
 }
 
-static void standby_has_its_limits(void **state)
+static void the_watchdog_stops_at_the_stall_limit_and_at_expiry(void **state)
 {
     (void)state;
     struct arl_lease lease;
@@ -97,7 +97,7 @@ static void standby_has_its_limits(void **state)
     assert_int_equal(arl_lease_max_key_ttl(&lease, 9 * ARL_SECOND), 10 * ARL_SECOND);
 }
 
-static void schedules(void **state)
+static void retry_delays_add_up_without_overflow(void **state)
 {
     (void)state;
     const arl_ns low = 20 * ARL_MS, high = 100 * ARL_MS;
@@ -110,7 +110,7 @@ static void schedules(void **state)
     assert_true(arl_backoff_schedule(&dice, 4, 0, ARL_NEVER) > ARL_NEVER / 2);
 }
 
-static void pauses_are_constants(void **state)
+static void backoff_delays_stay_within_fixed_bounds(void **state)
 {
     (void)state;
     for (int failed = 0; failed < 300; failed++) {
@@ -122,15 +122,15 @@ static void pauses_are_constants(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(belief_ends_before_the_server_does),
-        cmocka_unit_test(no_renewal_is_far_away),
+        cmocka_unit_test(a_lease_ends_before_its_key_expires),
+        cmocka_unit_test(a_long_lease_is_renewed_within_a_minute),
         cmocka_unit_test(renewals_share_their_times),
         cmocka_unit_test(rounding_never_delays_a_renewal),
         cmocka_unit_test(a_ttl_may_be_too_short_for_slots),
-        cmocka_unit_test(a_longer_ttl_is_asked_for_at_once),
-        cmocka_unit_test(standby_has_its_limits),
-        cmocka_unit_test(schedules),
-        cmocka_unit_test(pauses_are_constants),
+        cmocka_unit_test(a_longer_ttl_is_requested_at_once),
+        cmocka_unit_test(the_watchdog_stops_at_the_stall_limit_and_at_expiry),
+        cmocka_unit_test(retry_delays_add_up_without_overflow),
+        cmocka_unit_test(backoff_delays_stay_within_fixed_bounds),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

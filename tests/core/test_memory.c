@@ -1,12 +1,12 @@
-/* Memory and randomness run out at any moment: nothing is lost or leaked, and what is owed goes on. */
+/* Memory and randomness run out at any moment: nothing is lost or leaked, and pending releases are still sent. */
 #include "world.h"
 
 #include <stdlib.h>
 
 static struct world world;
 
-/* Acquires, refused and granted, with a second waiter, a cut and a release; each allocation may be the last
- * that works. */
+/* Runs failed and successful acquires with two waiters, disconnects and releases. Only the first `allocations`
+ * allocations succeed. */
 static void play(long allocations, uint64_t listener)
 {
     const struct arl_acquire_options want = world_want();
@@ -49,7 +49,7 @@ static void each_allocation_fails(void **state)
     }
 }
 
-static void waiters_are_told(void **state)
+static void a_waiter_fails_without_randomness_or_memory(void **state)
 {
     (void)state;
     const struct arl_acquire_options want = world_want();
@@ -71,7 +71,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(each_allocation_fails),
-        cmocka_unit_test(waiters_are_told),
+        cmocka_unit_test(a_waiter_fails_without_randomness_or_memory),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

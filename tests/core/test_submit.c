@@ -149,7 +149,7 @@ static void only_unwritten_scripts_get_the_next_connection(void **state)
     world_close(&world);
 }
 
-static void a_failed_dial_ends_only_earlier_scripts(void **state)
+static void a_failed_connection_attempt_ends_only_earlier_scripts(void **state)
 {
     (void)state;
     world_open(&world, POLLING);
@@ -228,7 +228,7 @@ int main(void)
         cmocka_unit_test(an_error_ends_the_script),
         cmocka_unit_test(noscript_is_resent_before_unwritten_scripts),
         cmocka_unit_test(only_unwritten_scripts_get_the_next_connection),
-        cmocka_unit_test(a_failed_dial_ends_only_earlier_scripts),
+        cmocka_unit_test(a_failed_connection_attempt_ends_only_earlier_scripts),
         cmocka_unit_test(a_closed_engine_sends_scripts),
         cmocka_unit_test(a_script_needs_no_barrier_but_waits_for_one),
         cmocka_unit_test(memory_is_needed_only_to_submit),

@@ -29,7 +29,7 @@ static void name(struct named *entry, int number)
     entry->slot.key = entry->key;
 }
 
-static void keys_come_and_go_by_the_thousand(void **state)
+static void the_table_grows_and_shrinks_with_its_keys(void **state)
 {
     static struct named entries[KEYS];
     struct arl_table table = {.seed = 99};
@@ -110,7 +110,7 @@ static void the_seed_decides_the_buckets(void **state)
         assert_int_equal(arl_table_add(&other, &settings, &entries[1][i].slot), 0);
         differ += entries[0][i].slot.hash % 16 != entries[1][i].slot.hash % 16;
     }
-    assert_true(differ > 50); /* strangers cannot aim at one chain */
+    assert_true(differ > 50); /* colliding keys cannot be chosen without the seed */
     arl_table_free(&one, &settings);
     arl_table_free(&other, &settings);
     assert_int_equal(blocks, 0);
@@ -119,7 +119,7 @@ static void the_seed_decides_the_buckets(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(keys_come_and_go_by_the_thousand),
+        cmocka_unit_test(the_table_grows_and_shrinks_with_its_keys),
         cmocka_unit_test(a_key_is_bytes_and_a_length),
         cmocka_unit_test(without_memory_for_the_first_key_nothing_is_added),
         cmocka_unit_test(the_seed_decides_the_buckets),

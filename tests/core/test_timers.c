@@ -25,7 +25,7 @@ static arl_ns earliest(const struct arl_timer *nodes)
     return at;
 }
 
-static void the_first_is_always_the_earliest(void **state)
+static void the_first_timer_is_always_the_earliest(void **state)
 {
     struct arl_timers timers = {0};
     struct arl_timer nodes[NODES] = {0};
@@ -57,10 +57,10 @@ static void the_first_is_always_the_earliest(void **state)
         arl_timers_unreserve(&timers, &settings);
     }
     assert_int_equal(timers.count, 0);
-    assert_int_equal(blocks, 0); /* the memory went with the last promise */
+    assert_int_equal(blocks, 0); /* the memory is freed with the last reservation */
 }
 
-static void they_come_out_in_order(void **state)
+static void timers_expire_in_order(void **state)
 {
     struct arl_timers timers = {0};
     struct arl_timer nodes[NODES] = {0};
@@ -82,7 +82,7 @@ static void they_come_out_in_order(void **state)
     assert_int_equal(blocks, 0);
 }
 
-static void a_promise_that_cannot_be_kept_is_not_made(void **state)
+static void a_failed_reservation_changes_nothing(void **state)
 {
     struct arl_timers timers = {0};
     struct arl_timer nodes[5] = {0};
@@ -106,9 +106,9 @@ static void a_promise_that_cannot_be_kept_is_not_made(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_first_is_always_the_earliest),
-        cmocka_unit_test(they_come_out_in_order),
-        cmocka_unit_test(a_promise_that_cannot_be_kept_is_not_made),
+        cmocka_unit_test(the_first_timer_is_always_the_earliest),
+        cmocka_unit_test(timers_expire_in_order),
+        cmocka_unit_test(a_failed_reservation_changes_nothing),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

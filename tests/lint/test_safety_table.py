@@ -36,8 +36,16 @@ def test_every_fault_has_a_test_that_exists() -> None:
     [
         ("::test_cancelled_twice", "::test_cancelled_thrice", "no such test"),
         ("test_cancellation.py::test_cancelled_twice", "test_none.py::test_cancelled_twice", "no such file"),
-        ("`core/test_contract.c::reasons`", "`core/test_contract.c::uncontained`", "no such test"),
-        ("`core/test_contract.c::reasons`", "`core/world.c::world_open`", "no such file"),
+        (
+            "`core/test_contract.c::a_lost_lock_reports_its_reason`",
+            "`core/test_contract.c::uncontained`",
+            "no such test",
+        ),
+        (
+            "`core/test_contract.c::a_lost_lock_reports_its_reason`",
+            "`core/world.c::world_open`",
+            "no such file",
+        ),
         ("::test_stopped_holder", ": test_stopped_holder", "process-stopped: no test is named"),
     ],
 )
