@@ -30,7 +30,7 @@ from support.waiting import aeventually, eventually
 
 from aioredlock_c import Lock, __version__, holders, stats, sync
 from aioredlock_c.__main__ import main
-from aioredlock_c._cli.output import lease_summary
+from aioredlock_c._admin.entries import lease_summary
 from aioredlock_c._cli.parser import parse
 
 TTL = 600
