@@ -10,6 +10,7 @@ import os
 import socket
 import ssl
 import sys
+import threading
 import traceback
 from contextvars import Context
 from typing import Any
@@ -17,11 +18,14 @@ from typing import Any
 import psutil
 
 from aioredlock_c import _core
-from aioredlock_c._session import connector, outage
+from aioredlock_c._session import connector, outage, watchdog
 from aioredlock_c._transport import sentinel
+from aioredlock_c._transport.direct import DirectRoute
 from support.client_kinds import Endpoints, Kind, resolved
+from support.waiting import aeventually
 
 WARM_UP = 10  # reconnects that fill caches
+IDLE_TIMEOUT = 30  # seconds for the other threads to finish their work
 
 
 class CallDepth:
@@ -40,6 +44,32 @@ class CallDepth:
         return record
 
 
+class OtherThreads:
+    """Tell whether the package's threads have finished the work that an acquire starts but does not wait for.
+
+    A thread that is behind changes the number of objects by as much as a leak would.
+    """
+
+    def __init__(self, kind: Kind) -> None:
+        # The watchdog checks the primary once for each channel to which it has subscribed.
+        self._checks_left = len(sentinel.CHANNELS) if kind.topology == "sentinel" else 0
+        check_primary = sentinel.SentinelRoute._check_primary
+
+        async def count(route: sentinel.SentinelRoute, asked: DirectRoute) -> None:
+            await check_primary(route, asked)
+            self._checks_left -= 1
+
+        sentinel.SentinelRoute._check_primary = count
+
+    def are_idle(self) -> bool:
+        # A helper thread, which `threading` does not list, keeps the connection object of its handshake until it exits.
+        helpers = sys._current_frames().keys() - {thread.ident for thread in threading.enumerate()}
+        # With Sentinel, each connection attempt queues a callback for the watchdog.
+        running = watchdog._service._watchdog
+        has_callbacks = running is not None and running._loop._ready
+        return not helpers and not has_callbacks and self._checks_left <= 0
+
+
 async def measure(kind: Kind, at: Endpoints, name: str, reconnects: int) -> None:
     """Print the resources in use before and after the reconnects, as JSON."""
     logging.disable(logging.WARNING)
@@ -47,13 +77,14 @@ async def measure(kind: Kind, at: Endpoints, name: str, reconnects: int) -> None
     sentinel.RELEASE_REPLAY_WINDOW = 0  # the log of recent commands would grow with the machine's speed
     # Most libraries would load the system's CAs for each connection.
     os.environ["SSL_CERT_FILE"] = at.authority
-    depth, process = CallDepth(), psutil.Process()
+    depth, other_threads, process = CallDepth(), OtherThreads(kind), psutil.Process()
 
     async def usage_after(count: int) -> dict[str, int]:
         for _ in range(count):
             await disconnect()
             assert await resolved(lock.acquire())
             await resolved(lock.release())
+        await aeventually(other_threads.are_idle, IDLE_TIMEOUT, "a helper thread or the watchdog stays busy")
         await asyncio.sleep(0)  # runs the callbacks of disconnects that finished without suspending
         gc.collect()
         sys._clear_type_cache()  # it retains attribute names
