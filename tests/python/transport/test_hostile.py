@@ -70,7 +70,7 @@ DRIPS = {
     "a line": b"+" + b"x" * 700,
     "a line beyond its cap": b"+" + b"x" * 1100,
     "an error": b"-ERR " + b"x" * 700,
-    "a bulk": b"$4000\r\n" + b"x" * 700,
+    "a bulk": b"$4000\r\n" + b"x" * 3999,  # takes longer than the acquire may
     "a number": b":" + b"1" * 700,
     "an array": b"*60\r\n" + b":1234567\r\n" * 59,
     "nested": b"*1\r\n" * 200,
@@ -81,27 +81,23 @@ DRIPS = {
 @pytest.mark.slow
 @pytest.mark.exact
 @pytest.mark.wall_clock
-def test_a_reply_that_comes_byte_by_byte_and_never_ends(run: Run, key: str) -> None:
+@pytest.mark.parametrize("name", list(DRIPS))
+def test_a_reply_that_comes_byte_by_byte_and_never_ends(run: Run, key: str, name: str) -> None:
     """Each byte arrives in time, but the timeout applies to the whole reply."""
+    healthy = False
 
-    async def one(name: str, few: asyncio.Semaphore) -> None:
-        healthy = False
+    def script(asked: Asked) -> object:
+        if healthy or asked.verb != "TRY":
+            return b":0\r\n" if asked.verb == "RENEW" and not healthy else GOOD[asked.verb]
+        return [Drip(DRIPS[name])]
 
-        def script(asked: Asked) -> object:
-            if healthy or asked.verb != "TRY":
-                return b":0\r\n" if asked.verb == "RENEW" and not healthy else GOOD[asked.verb]
-            return [Drip(DRIPS[name])]
-
-        async with few:  # the servers' threads compete for the CPU
-            with ScriptedServer(script) as server:
+    async def main() -> None:
+        nonlocal healthy
+        with ScriptedServer(script) as server:
+            async with flat_memory():
                 await assert_acquire_fails(server, key, 1.0 + SLACK)
                 healthy = True
                 await assert_lock_works(server, key + "-2")
-
-    async def main() -> None:
-        few = asyncio.Semaphore(2)
-        async with flat_memory():
-            await asyncio.gather(*(one(name, few) for name in DRIPS))
 
     run(main)
 
