@@ -129,6 +129,23 @@ async def test_a_timeout_in_a_frozen_process_does_not_fail_its_next_short_wait(s
     await concurrently(lambda scene: scene.lock_once(blocking_timeout=SHORT_WAIT), scenes)
 
 
+@for_all_of([each for each in TASKS if each.kind == "large_semaphore"], spare_permits=False)
+@pytest.mark.slow
+async def test_a_script_that_times_out_in_a_frozen_process_does_not_fail_a_later_call(scene):
+    """The last call begins, and its wait is over, before the thawed loop notices the timeout."""
+    attempt = 2  # seconds
+    proxy = scene.use_proxy(socket_timeout=attempt, socket_connect_timeout=attempt)
+    proxy.swallow = True
+    for _ in range(2):  # the second call leaves the board's script pending
+        with pytest.raises((ConnectionError, TimeoutError)):
+            await scene.lock_once(blocking_timeout=0.2)
+    opened = proxy.opened
+    await until(lambda: proxy.opened > opened)  # only an attempt that starts after the script can fail it
+    time.sleep(2 * attempt)
+    proxy.swallow, proxy.latency = False, 0.05
+    await scene.lock_once(blocking_timeout=1e-6)
+
+
 @for_all_at_once
 @pytest.mark.slow
 async def test_a_short_wait_succeeds_as_soon_as_connections_are_accepted_again(scene):
