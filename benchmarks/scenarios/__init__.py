@@ -9,6 +9,7 @@ ORDER = (
     "handed_over",
     "joiner",
     "semaphore",
+    "fleet",
     "migration",
     "outages",
     "protected",
