@@ -53,8 +53,8 @@ static struct arl_link *lane_of(struct conn *conn, enum lane lane)
 /* It is under way from now on: it arrives in order with others of its lane. */
 static void travel(struct sim *sim, struct conn *conn, struct message *message, enum lane lane)
 {
-    arl_ns delay =
-        sim->ending ? dice_between(&sim->dice, 0, sim->plan.ttl / 100) : plan_delay(&sim->plan, &sim->dice);
+    arl_ns delay = sim->ending && !sim->plan.short_limits ? dice_between(&sim->dice, 0, sim->plan.ttl / 100)
+                                                          : plan_delay(&sim->plan, &sim->dice);
     arl_ns at = conn->relays ? sim->now + delay : arl_ns_max(sim->now + delay, conn->last[lane]);
     if (lane == LANE_COMMANDS && conn->process != NULL && conn->process->slow_link_until > sim->now)
         at = arl_ns_max(at, conn->last[lane]) + conn->process->transfer_time;

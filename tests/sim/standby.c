@@ -75,7 +75,8 @@ static void ring_check(struct sim *sim, struct alarm *alarm)
         renew_overdue(sim, process, now);
     } else if (process->core->overdue(process->engine, now, NULL) <= now) {
         arl_ns takes = dice_between(&sim->dice, 0, sim->plan.dial);
-        standby->hindered |= takes > sim->plan.ttl / 20 || process->no_dial_until > sim->now;
+        arl_ns ttl = sim->plan.short_limits ? MIN_TTL : sim->plan.ttl;
+        standby->hindered |= takes > ttl / 20 || process->no_dial_until > sim->now;
         agenda_set(&sim->agenda, &standby->connect, sim->now + takes);
         return;
     }
