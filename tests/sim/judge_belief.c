@@ -34,7 +34,7 @@ void judge_key_ended(void *ctx, int key, uint32_t token, enum server_end why)
     NOTE(sim, "server: k%d %s (token %u)", key, reasons[why], token);
     if (why == ENDED_BY_FAULT)
         ledger_token(&sim->ledger, token)->taken_at = sim->now;
-    sim->records[key].expired = why == ENDED_BY_TIME;
+    judge_order_key_ended(sim, key, token, why);
     ledger_token(&sim->ledger, token)->freed |= why == ENDED_BY_RELEASE;
     if (sim->plan.safe && judge_believer(sim, token) != NULL)
         sim_blame(sim, JUDGE_BELIEF, "p%d believes in token %u, but k%d %s",

@@ -7,6 +7,10 @@
 
 #define LAST_ATTEMPT_TIMEOUT (250 * ARL_MS)
 #define SLOW_FAILURE (1 * ARL_SECOND) /* a connection attempt that fails this late counts as a timeout */
+/* The longest pauses before an attempt: the backoff after a failed command (src/core/backoff.c), and the gap or
+ * backoff that leaves a released key to polling clients (src/core/slice.c). */
+#define MAX_BACKOFF (500 * ARL_MS)
+#define MAX_PAUSE_AFTER_RELEASE (100 * ARL_MS)
 
 static bool is_judged(const struct task *task)
 {
@@ -31,13 +35,65 @@ static arl_ns began_at(const struct task *task)
     return task->wait.deadline - task->want.wait_timeout;
 }
 
+/* Returns for how long (ns) a first attempt waits without any reply. */
+static arl_ns attempt_timeout(const struct sim *sim)
+{
+    return sim->plan.reply_timeout + sim->plan.reply_timeout / 10;
+}
+
+/* ---- what precedes an attempt ---- */
+
+static int *redirected_like(struct key_history *history, int verb)
+{
+    return judge_is_release(verb) ? &history->redirected_releases : &history->redirected_others;
+}
+
+void judge_wait_redirected(struct sim *sim, struct process *process, const struct server_command *command)
+{
+    ++*redirected_like(&process->history.keys[command->key], command->verb);
+    for (int i = 0; i < sim->plan.tasks; i++)
+        process->tasks[i].wait.redirected |= process->tasks[i].key == command->key;
+}
+
+void judge_wait_disconnected(struct sim *sim, struct process *process)
+{
+    for (int i = 0; i < sim->plan.keys; i++) {
+        struct key_history *history = &process->history.keys[i];
+        if (history->redirected_releases > 0)
+            history->paused_until = arl_ns_max(history->paused_until, sim->now);
+        history->redirected_releases = history->redirected_others = 0;
+    }
+}
+
+static void record_reply(struct sim *sim, struct process *process, const struct message *message)
+{
+    const struct server_command *command = &message->command;
+    struct key_history *history = &process->history.keys[command->key];
+    enum arl_outcome outcome = message->answer.outcome;
+    bool executed = outcome == ARL_EXECUTED, release = judge_is_release(command->verb);
+    *redirected_like(history, command->verb) -= message->redirected;
+    if (executed && !release)
+        process->history.unreachable = false;
+    if (outcome == ARL_NO_SCRIPT || (!release && ledger_token(&sim->ledger, command->token)->left))
+        return;
+    history->failing |= !release && (outcome == ARL_TRANSIENT_ERROR || outcome == ARL_STALE_CONNECTION);
+    arl_ns pause = executed && release ? MAX_PAUSE_AFTER_RELEASE : MAX_BACKOFF;
+    history->paused_until =
+        arl_ns_max(history->paused_until, clock_reaches(&process->clock, process_now(process) + pause));
+}
+
 /* ---- what a waiter learns ---- */
 
 void judge_wait_begun(struct sim *sim, struct task *task)
 {
     arl_ns now = process_now(task->process);
     const struct outage_record *outage = &task->process->outage;
+    const struct key_history *history = &task->process->history.keys[task->key];
+    int redirected = history->redirected_releases + history->redirected_others;
     task->wait = (struct wait_record){.deadline = now + task->want.wait_timeout,
+                                      .written_at = ARL_NEVER,
+                                      .in_outage = task->process->history.unreachable || history->failing,
+                                      .redirected = redirected > 0,
                                       .maybe_failed = now < outage->until,
                                       .applies = now < outage->until && outage->certain};
     for (int i = 0; i < sim->plan.tasks; i++) {
@@ -56,7 +112,7 @@ void judge_wait_written(struct sim *sim, struct process *process, const struct s
 {
     for (int i = 0; command->verb == ARL_TRY && i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
-        if (task->key == command->key && task->wait.written_at == 0)
+        if (task->key == command->key && task->wait.written_at == ARL_NEVER)
             task->wait.written_at = sim->now;
     }
 }
@@ -66,8 +122,10 @@ void judge_wait_replied(struct sim *sim, struct process *process, const struct m
     const struct server_command *command = &message->command;
     enum arl_outcome outcome = message->answer.outcome;
     bool queues = command->verb == ARL_JOIN || command->verb == ARL_STAY;
-    if (command->token == LEDGER_NOBODY || ledger_token(&sim->ledger, command->token)->left ||
-        outcome == ARL_NO_SCRIPT)
+    if (command->token == LEDGER_NOBODY)
+        return;
+    record_reply(sim, process, message);
+    if (ledger_token(&sim->ledger, command->token)->left || outcome == ARL_NO_SCRIPT)
         return;
     /* A relay's refusal proves nothing, and a protected engine first awaits the barrier. */
     bool taken =
@@ -82,6 +140,9 @@ void judge_wait_replied(struct sim *sim, struct process *process, const struct m
         /* An earlier command may be that of a waiter that has left. A redirect hides when it was first written. */
         if (message->sent_at > task->asked_at && !message->redirected)
             task->wait.applies |= taken || outcome == ARL_TRANSIENT_ERROR;
+        if (outcome == ARL_EXECUTED && task->stage == STAGE_WAITING && message->sent_at >= task->asked_at &&
+            !message->redirected)
+            process->history.keys[task->key].failing = false;
     }
 }
 
@@ -102,6 +163,7 @@ void judge_wait_unreachable(struct sim *sim, struct process *process, arl_ns sin
     arl_ns took = process_now(process) - since + ARL_TIMER_SLACK;
     bool slow = took >= arl_ns_min(sim->plan.reply_timeout, SLOW_FAILURE);
     process->outage.until = 0;
+    process->history.unreachable = true;
     if (slow)
         judge_wait_timed_out(sim, process, true);
     for (int i = 0; i < sim->plan.tasks; i++) {
@@ -119,15 +181,20 @@ static arl_ns last_attempt(const struct task *task)
     return task->wait.maybe_taken ? LAST_ATTEMPT_TIMEOUT : 0;
 }
 
+/* Returns for how long (ns) after the call and the latest reply the engine was allowed to delay the attempt. The
+ * attempt waits for a backoff, a gap or a redirected release, but its own timeout runs meanwhile. */
+static arl_ns allowed_pause(const struct sim *sim, const struct task *task)
+{
+    const struct key_history *history = &task->process->history.keys[task->key];
+    arl_ns until = history->redirected_releases > 0 ? sim->now : history->paused_until;
+    arl_ns pause =
+        arl_ns_min(until, task->wait.written_at) - arl_ns_max(task->asked_at, task->process->replied_at);
+    return arl_ns_min(arl_ns_max(pause, 0), attempt_timeout(sim));
+}
+
 static void judge_silent_server(struct sim *sim, const struct task *task)
 {
-    arl_ns margin = last_attempt(task) + 2 * ARL_TIMER_SLACK;
-    /* After an error, or to leave K to polling clients, the engine may pause before the attempt begins. */
-    if (task->wait.written_at != 0)
-        margin += task->wait.written_at - task->asked_at;
-    /* The attempt may also wait for an earlier release that has been redirected. */
-    if (task->process->had_error)
-        margin += sim->plan.reply_timeout * 11 / 10;
+    arl_ns margin = allowed_pause(sim, task) + last_attempt(task) + 2 * ARL_TIMER_SLACK;
     if (process_now(task->process) > task->wait.deadline + margin && judge_exceeds_attempt(sim, task, margin))
         sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: waits for more than one attempt, past its deadline",
                   task->process->index, task->index);
@@ -180,11 +247,12 @@ static bool may_time_out(const struct sim *sim, const struct task *task)
 {
     const struct process *process = task->process;
     arl_ns now = process_now(process), asked_at = began_at(task);
-    /* After an earlier failure or a rejected grant, the timeout of a connection attempt may apply. */
-    bool healthy = process->failed_since < 0 && !process->had_error && !plan_protects(&sim->plan) &&
-                   process->conn != NULL && !process->conn->relays && process->connected_at < task->asked_at;
-    if (healthy && !process->served) /* until a connection's first reply, the time counts from the call */
-        return now - asked_at >= sim->plan.reply_timeout;
+    /* In an outage or after a rejected grant, the timeout of a connection attempt may apply. */
+    bool healthy = !task->wait.in_outage && !plan_protects(&sim->plan) && process->conn != NULL &&
+                   !process->conn->relays && process->connected_at < task->asked_at;
+    /* Until a connection's first reply, and after a redirect, the time counts from the call. */
+    if (healthy && (process->replied_at <= process->connected_at || task->wait.redirected))
+        return now - asked_at >= attempt_timeout(sim);
     if (healthy) /* every reply restarts the timeout, however slow the server is */
         return now - arl_ns_max(asked_at, process->silence.since) >= sim->plan.reply_timeout;
     return now - asked_at >= arl_ns_min(sim->plan.reply_timeout, sim->plan.dial_timeout);

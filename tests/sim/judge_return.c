@@ -14,11 +14,6 @@
 #define OPEN_WINDOW 32
 #define PROMPT_REPLY (15 * ARL_MS)
 
-static bool is_release(int verb)
-{
-    return verb == ARL_RELEASE || verb == ARL_LEAVE;
-}
-
 static struct cleanup *cleanup_of(struct sim *sim, uint32_t token)
 {
     return &ledger_token(&sim->ledger, token)->cleanup;
@@ -74,7 +69,7 @@ void judge_return_written(struct sim *sim, struct process *process, const struct
     uint32_t token = ledger_find(sim, command->token);
     struct cleanup *cleanup = cleanup_of(sim, token);
     cleanup->has_channel = command->channel != 0;
-    if (!is_release(command->verb)) {
+    if (!judge_is_release(command->verb)) {
         output->keys[command->key[1] - '0'].token = token;
         return;
     }
@@ -96,9 +91,9 @@ void judge_return_replied(struct sim *sim, struct process *process, const struct
     bool executed = answer->outcome == ARL_EXECUTED;
     judge_return_timed(process, message);
     process->output.in_barrier &= command->verb != ARL_TERM;
-    if (is_release(command->verb) || !ledger_token(&sim->ledger, command->token)->granted)
+    if (judge_is_release(command->verb) || !ledger_token(&sim->ledger, command->token)->granted)
         cleanup->failed |= !executed && answer->outcome != ARL_NO_SCRIPT;
-    if (!is_release(command->verb))
+    if (!judge_is_release(command->verb))
         return;
     cleanup->unanswered = false;
     if (executed && command->verb == ARL_LEAVE) {
@@ -111,9 +106,18 @@ void judge_return_replied(struct sim *sim, struct process *process, const struct
     make_due(process, cleanup);
 }
 
-void judge_return_drained(struct process *process, const struct arl_output *out)
+static void blame_early_return(struct sim *sim, const struct process *process, uint32_t token)
+{
+    sim_blame(sim, JUDGE_WIRE, "p%d: a release has returned, but token %u still owes a command",
+              process->index, token);
+}
+
+void judge_return_drained(struct sim *sim, struct process *process, const struct arl_output *out)
 {
     struct output_record *output = &process->output;
+    if (output->needs_reset != LEDGER_NOBODY && process->conn != NULL)
+        blame_early_return(sim, process, output->needs_reset);
+    output->needs_reset = LEDGER_NOBODY;
     if (process->silence.unanswered == 0)
         output->congested = output->in_barrier = false;
     output->idle_count += process->conn != NULL && !out->to_write && !output->congested;
@@ -136,17 +140,17 @@ static void judge_released(struct sim *sim, const struct task *task)
     struct cleanup *cleanup = cleanup_of(sim, task->token);
     arl_ns now = process_now(task->process);
     bool confirmed = cleanup->confirmed_at != 0;
-    /* The event of the release precedes that of the reset, if the same tick has timed the connection out. */
-    const struct silence *silence = &task->process->silence;
-    bool may_reset = silence->ticking && silence->may_time_out;
     if (!is_healthy(task->process, cleanup))
         return;
     bool slow_leave = confirmed && cleanup->unanswered && now - cleanup->confirmed_at >= LEAVE_TIMEOUT;
     bool expired = !confirmed && now >= cleanup->valid_until; /* the other waiters notice that themselves */
     bool forgotten = sim->now - cleanup->released_at > FORGET_AFTER;
-    if (!cleanup->complete && !slow_leave && !expired && !forgotten && !may_reset)
-        sim_blame(sim, JUDGE_WIRE, "p%d.%d: its release has returned, but token %u still owes a command",
-                  task->process->index, task->index, task->token);
+    bool early = !cleanup->complete && !slow_leave && !expired && !forgotten;
+    /* If this tick has timed the connection out, no LEAVE can follow the RELEASE. The reset is reported last. */
+    if (early && confirmed && task->process->silence.ticking)
+        task->process->output.needs_reset = task->token;
+    else if (early)
+        blame_early_return(sim, task->process, task->token);
     cleanup->complete |= expired;
     sim->seen[SEEN_GAP] |= confirmed && cleanup->gap_until != 0;
     sim->seen[SEEN_SLOW_LEAVE] |= slow_leave;

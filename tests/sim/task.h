@@ -22,8 +22,10 @@ struct wait_record {
     bool maybe_taken;  /* K had a local holder, or there was a reply or a push about it */
     bool maybe_failed; /* a connection attempt or a command about K has failed during the call */
     bool applies;      /* the engine certainly knows of a holder or of a failure */
+    bool in_outage;    /* at the call, the engine may have considered the server unavailable for K */
+    bool redirected;   /* a redirected command about K was unanswered during the call */
     arl_ns deadline;   /* ns, local; for ARL_LIMIT_TIMEOUT */
-    arl_ns written_at; /* ns, true: the first TRY during the call; 0: there was none */
+    arl_ns written_at; /* ns, true: the first TRY during the call; ARL_NEVER: there was none */
     arl_ns expired_at; /* ns, local: the first tick at which the deadline applied and had passed; 0: none */
 };
 
