@@ -54,6 +54,7 @@ void judge_key_given(void *ctx, int key, uint32_t token, bool by_queue)
         judge_grant(sim, key, token);
         judge_queue_served(sim, key, token);
     }
+    judge_timed_key_given(sim, key, by_queue);
     judge_order(sim, key, token, by_queue);
     judge_key_changed(sim, key);
 }

@@ -140,6 +140,15 @@ static void ring_deleted(struct sim *sim, struct alarm *alarm)
     }
 }
 
+void judge_timed_key_given(struct sim *sim, int key, bool by_queue)
+{
+    const struct server_key *held = &sim->server.keys[key];
+    if (!held->timed) /* the queue announces the next timed holder */
+        sim->records[key].unannounced_until = 0;
+    else if (!by_queue && held->count > 0)
+        sim->records[key].unannounced_until = sim->now + HEARTBEAT_WITHIN;
+}
+
 void judge_deleted(struct sim *sim, int key)
 {
     /* Among renewed locks, only those who wait in the queue that has granted a timed one are told of it. */
@@ -150,6 +159,9 @@ void judge_deleted(struct sim *sim, int key)
     /* If the network has dropped that push, they learn of it with their next heartbeat. */
     bool needs_push = sim->plan.timed < 100 || sim->server.watchers < sim->plan.processes;
     if (needs_push && sim->records[key].disturbed > sim->now - HEARTBEAT_WITHIN)
+        return;
+    /* The same holds if a timed holder has bypassed the queue, which then does not announce its timed successors. */
+    if (sim->plan.timed < 100 && sim->now < sim->records[key].unannounced_until)
         return;
     sim->seen[SEEN_DEL_IN_LONG_QUEUE] |= sim->plan.outside_only && held->count > sim->server.watchers;
     sim->records[key].deleted.ring = ring_deleted;
