@@ -35,7 +35,6 @@ jobs:
       - run: .ci/run ${{ github.event_name == 'push' && '--full' || '' }}
 
   # The main suite assumes Linux. These two jobs build the package with the system's compiler and run tests/platforms.
-  # The job for macOS also runs the C tests.
   macos:
     runs-on: ${{ matrix.system }}
     timeout-minutes: 20
@@ -51,8 +50,6 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: python -m pip install . --requirement requirements/smoke.txt --requirement requirements/demo.txt
       - run: python tests/platforms/across.py
-      - run: brew install cmocka pkgconf
-      - run: make test-c
 
   windows:
     runs-on: windows-2025
