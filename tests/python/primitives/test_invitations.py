@@ -17,6 +17,7 @@ from support.servers import HOST
 from support.waiting import aeventually
 
 from aioredlock_c import Lock, ReadWriteLock, _keys, aclose, stats
+from aioredlock_c._primitives.read_write.turnstile import Place
 
 LEASE = 600  # seconds; a test would time out before a leaked key expires
 
@@ -154,5 +155,26 @@ def test_a_reader_that_is_cancelled_while_it_follows_an_invitation_leaves_nothin
             await release(first)
             await turn.release()
             await aeventually(lambda: not keys_left(any_server, key))
+
+    run(main)
+
+
+def test_a_signal_as_a_reader_gets_the_turn_reaches_the_reader_and_frees_the_turn(
+    run, any_server, key, monkeypatch
+):
+    class HandlerError(Exception):
+        pass
+
+    def interrupt(_):
+        raise HandlerError
+
+    async def main():
+        async with Fleet(key, functools.partial(client_of, any_server)) as fleet:
+            async with await fleet.write():
+                reader, writer = await fleet.queue("read"), await fleet.queue("write")
+                monkeypatch.setattr(Place, "_share_key", interrupt)
+            await asyncio.wait([reader])
+            assert isinstance(reader.exception(), HandlerError)
+            await release(writer)
 
     run(main)
