@@ -12,7 +12,7 @@ struct sim;
 struct alarm {
     arl_ns at;      /* ns of true time; valid while set */
     uint32_t place; /* 1 + index in the heap; 0: not set */
-    void (*ring)(struct sim *sim, struct alarm *alarm);
+    void (*fire)(struct sim *sim, struct alarm *alarm);
 };
 
 /* Beside each other in memory, so that a comparison needs no alarm. */

@@ -20,8 +20,8 @@ struct core {
     CORE_FUNCTIONS(F)
 #undef F
     /* As arl_set_client and arl_unreachable have it; `failures`: so many dials in a row have failed now. */
-    void (*set_client)(struct arl_engine *engine, arl_ns reply_timeout, arl_ns dial, arl_ns backoff,
-                       uint32_t retries, bool repeats);
+    void (*set_client)(struct arl_engine *engine, arl_ns reply_timeout, arl_ns connect_timeout,
+                       arl_ns backoff, uint32_t retries, bool repeats);
     void (*unreachable)(struct arl_engine *engine, bool final, int failures, arl_ns since, arl_ns now);
     void (*redirect)(struct arl_engine *engine, struct arl_command *out, arl_ns now);
     bool (*renewed)(struct arl_engine *engine, const struct arl_command *command, enum arl_outcome outcome,
@@ -32,18 +32,18 @@ struct core {
 
     /* Until when (ns, local) it believes in the lease of this handle; 0 when that holds none. / When (ns, local) the
      * loop's own newest command was written that confirmed the lease. */
-    arl_ns (*believed_until)(const struct arl_handle *handle);
-    arl_ns (*own_at)(const struct arl_handle *handle);
+    arl_ns (*valid_until)(const struct arl_handle *handle);
+    arl_ns (*last_confirmed_at)(const struct arl_handle *handle);
     /* The token by which it wants a key now, or has it; NULL. / The n-th, from 0, of those that it is leaving; NULL. */
-    const uint8_t *(*wanted)(const struct arl_engine *engine, const char *key);
-    const uint8_t *(*left)(const struct arl_engine *engine, const char *key, int n);
+    const uint8_t *(*wanted_token)(const struct arl_engine *engine, const char *key);
+    const uint8_t *(*retired_token)(const struct arl_engine *engine, const char *key, int n);
     bool (*is_idle)(const struct arl_engine *engine);
 
     /* What both have to agree on: the sizes and the last names of what is passed. */
     int contract[10];
 };
 
-extern const struct core core_today;
+extern const struct core core_current;
 
 /* Of commits 0649f82 and 6e18bed; all NULL in a build without the git history. */
 #define CORE_RELEASES 2

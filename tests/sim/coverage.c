@@ -39,11 +39,11 @@ const char *coverage_name(enum seen seen)
         [SEEN_KEY_SHORTER] = "the new primary would expire a key before its lease ends",
         [SEEN_SECOND_GRANT] = "a server grants a key during another holder's lease",
         [SEEN_SECOND_PUSH] = "a queue grants a key during another holder's lease",
-        [SEEN_OLD_YES] = "a replaced primary grants or renews",
-        [SEEN_OLD_YES_TO_STANDBY] = "a replaced primary renews for a standby thread",
-        [SEEN_OLD_YES_TO_RESCUE] = "a replaced primary renews for a rescue thread",
+        [SEEN_OLD_GRANT] = "a replaced primary grants or renews",
+        [SEEN_OLD_GRANT_TO_WATCHDOG] = "a replaced primary renews for a standby thread",
+        [SEEN_OLD_GRANT_TO_RESCUE] = "a replaced primary renews for a rescue thread",
         [SEEN_OLD_QUORUM] = "WAIT succeeds on a replaced primary",
-        [SEEN_REDIRECTED_YES] = "a redirected command grants or renews",
+        [SEEN_REDIRECTED_GRANT] = "a redirected command grants or renews",
         [SEEN_SHORT_WAIT] = "WAIT reports too few replicas",
         [SEEN_NO_TERM] = "TERM reports no term",
         [SEEN_GRACE] = "TERM reports a grace period",
@@ -61,12 +61,12 @@ void coverage_new_primary(struct sim *sim, enum seen cause)
     sim->primary_since = sim->now;
     for (int i = 0; i < sim->plan.keys; i++) {
         const struct server_key *key = &sim_primary(sim)->keys[i];
-        const struct task *holder = judge_believer(sim, sim->records[i].holder);
+        const struct task *holder = judge_valid_holder(sim, sim->records[i].holder);
         if (holder == NULL)
             continue;
         if (key->token != sim->records[i].holder)
             sim->seen[SEEN_KEY_MISSING] = true;
-        else if (clock_shows(&holder->process->clock, key->expires_at) < judge_belief_until(holder))
+        else if (clock_shows(&holder->process->clock, key->expires_at) < judge_valid_until(holder))
             sim->seen[SEEN_KEY_SHORTER] = true;
     }
 }
@@ -118,10 +118,10 @@ void coverage_executed(struct sim *sim, const struct host *host, const struct co
     } else if (verb == ARL_TERM) {
         sim->seen[answer->value < 0 ? SEEN_NO_TERM : SEEN_GRACE] |= answer->value < sim->plan.grace / ARL_MS;
     } else if (net_is_positive(verb, answer->value)) {
-        sim->seen[SEEN_OLD_YES] |= replaced && conn->owner == OWNER_LOOP;
-        sim->seen[SEEN_OLD_YES_TO_STANDBY] |= replaced && conn->owner == OWNER_STANDBY;
-        sim->seen[SEEN_OLD_YES_TO_RESCUE] |= replaced && conn->owner == OWNER_RESCUE;
-        sim->seen[SEEN_REDIRECTED_YES] |= message->redirected;
+        sim->seen[SEEN_OLD_GRANT] |= replaced && conn->owner == OWNER_LOOP;
+        sim->seen[SEEN_OLD_GRANT_TO_WATCHDOG] |= replaced && conn->owner == OWNER_WATCHDOG;
+        sim->seen[SEEN_OLD_GRANT_TO_RESCUE] |= replaced && conn->owner == OWNER_RESCUE;
+        sim->seen[SEEN_REDIRECTED_GRANT] |= message->redirected;
     }
 }
 
@@ -130,6 +130,6 @@ void coverage_key_given(void *ctx, int key, uint32_t token, bool by_queue)
     struct sim *sim = ctx;
     uint32_t holder = sim->records[key].holder;
     sim->queued += by_queue;
-    if (holder != token && judge_believer(sim, holder) != NULL)
+    if (holder != token && judge_valid_holder(sim, holder) != NULL)
         sim->seen[by_queue ? SEEN_SECOND_PUSH : SEEN_SECOND_GRANT] = true;
 }

@@ -38,8 +38,8 @@ static void disconnect_some_clients(struct sim *sim, const struct host *host)
 {
     for (int i = 0; i < sim->plan.processes; i++) {
         struct process *process = &sim->processes[i];
-        if (process->conn != NULL && process->conn->master == host->index && dice_chance(&sim->dice, 50))
-            process_cut(sim, process);
+        if (process->conn != NULL && process->conn->primary == host->index && dice_chance(&sim->dice, 50))
+            process_disconnect(sim, process);
     }
 }
 
@@ -61,7 +61,7 @@ static void follow_primary(struct sim *sim, struct host *host)
     follow(sim, host, sim->replication.primary);
 }
 
-static void ring_repoint(struct sim *sim, struct alarm *alarm)
+static void on_repoint(struct sim *sim, struct alarm *alarm)
 {
     follow_primary(sim, ALARM_OF(alarm, struct host, repoint));
     replication_pump(sim);
@@ -102,7 +102,7 @@ static void boot(struct sim *sim, struct host *host)
         coverage_new_primary(sim, empty ? SEEN_EMPTY_RESTART : SEEN_STALE_RESTART);
 }
 
-static void ring_boot(struct sim *sim, struct alarm *alarm)
+static void on_boot(struct sim *sim, struct alarm *alarm)
 {
     boot(sim, ALARM_OF(alarm, struct host, boot));
     replication_pump(sim);
@@ -127,7 +127,7 @@ static bool begin_backup(struct sim *sim, struct host *host)
     return true;
 }
 
-static void ring_backup(struct sim *sim, struct alarm *alarm)
+static void on_backup(struct sim *sim, struct alarm *alarm)
 {
     struct host *host = ALARM_OF(alarm, struct host, backup);
     NOTE(sim, "s%d: its backup ends", host->index);
@@ -146,7 +146,7 @@ static void partition(struct sim *sim, const struct host *host)
         if (i != host->index && !dice_chance(&sim->dice, 20))
             continue;
         NOTE(sim, "s%d: is cut off for %lld ms", i, (long long)((until - sim->now) / ARL_MS));
-        sim->replication.hosts[i].cut_off_until = until;
+        sim->replication.hosts[i].partitioned_until = until;
     }
 }
 
@@ -160,7 +160,7 @@ static void skew_expiries(struct sim *sim, struct host *host)
 
 static void announce_primary(struct sim *sim)
 {
-    sim->masters = sim->replication.primary->index;
+    sim->latest_primary = sim->replication.primary->index;
     for (int i = 0; i < sim->plan.nodes; i++) {
         struct host *host = &sim->replication.hosts[i];
         /* An old primary may serve until the faults stop, and always does in a control of the topology. */
@@ -169,7 +169,7 @@ static void announce_primary(struct sim *sim)
             agenda_set(&sim->agenda, &host->repoint, sim->now + reaction_time(sim));
     }
     for (int i = 0; i < sim->plan.processes; i++)
-        process_told(sim, &sim->processes[i], reaction_time(sim));
+        process_discover_primary(sim, &sim->processes[i], reaction_time(sim));
 }
 
 /* A cluster node that restarts as a replica, and never starts to replicate, keeps the ID of its snapshot. */
@@ -213,13 +213,13 @@ static struct host *any_other_host(struct sim *sim)
 static bool split_with_backup(struct sim *sim, const struct host *old)
 {
     arl_ns duration = dice_between(&sim->dice, sim->plan.grace, 2 * sim->plan.grace);
-    sim->masters = sim->replication.primary->index;
+    sim->latest_primary = sim->replication.primary->index;
     for (int i = 0; i < sim->plan.nodes; i++) {
         struct host *host = &sim->replication.hosts[i];
         agenda_set(&sim->agenda, &host->repoint, sim->now + (host == old ? 2 * duration : duration));
     }
     for (int i = 0; i < sim->plan.processes; i++)
-        process_told(sim, &sim->processes[i], i == 0 ? 2 * duration : 0);
+        process_discover_primary(sim, &sim->processes[i], i == 0 ? 2 * duration : 0);
     return begin_backup(sim, sim->replication.primary);
 }
 
@@ -258,7 +258,7 @@ static bool promote(struct sim *sim)
                                 : replace_primary(sim, any_other_host(sim));
 }
 
-static void ring_fail_back(struct sim *sim, struct alarm *alarm)
+static void on_fail_back(struct sim *sim, struct alarm *alarm)
 {
     struct host *host = ALARM_OF(alarm, struct host, fail_back);
     if (!sim->ending && host != sim->replication.primary)
@@ -268,10 +268,10 @@ static void ring_fail_back(struct sim *sim, struct alarm *alarm)
 
 static void misdirect(struct sim *sim, struct process *process, const struct host *host, arl_ns duration)
 {
-    process->master = host->index;
-    NOTE(sim, "p%d: is given the address of s%d", process->index, process->master);
-    process_cut(sim, process);
-    process_told(sim, process, duration);
+    process->primary = host->index;
+    NOTE(sim, "p%d: is given the address of s%d", process->index, process->primary);
+    process_disconnect(sim, process);
+    process_discover_primary(sim, process, duration);
 }
 
 static struct host *any_former_primary(struct sim *sim)
@@ -317,12 +317,12 @@ static bool stray(struct sim *sim, struct process *process)
 static bool run_other_term(struct sim *sim, struct host *host)
 {
     const struct server_command term = {
-        .verb = ARL_TERM, .whole = true, .replicas = dice_below(&sim->dice, 3)};
+        .verb = ARL_TERM, .with_text = true, .replicas = dice_below(&sim->dice, 3)};
     int64_t written;
     if (!host->up || plan_is_legacy(&sim->plan))
         return false;
     NOTE(sim, "s%d: another client's TERM with replicas=%d", host->index, term.replicas);
-    server_go_to(&host->node.server, sim->now);
+    server_advance(&host->node.server, sim->now);
     (void)node_execute(&host->node, &term, &written);
     sim->seen[SEEN_OTHER_TERM] |= term.replicas != sim->plan.replicas;
     return true;
@@ -366,7 +366,7 @@ static bool inject(struct sim *sim, struct process *process, enum fault_kind kin
 /* Leaves a lease to the other threads, which chance alone would seldom do during a failover. */
 static void block_holder(struct sim *sim)
 {
-    const struct task *holder = judge_believer(sim, sim->records[0].holder);
+    const struct task *holder = judge_valid_holder(sim, sim->records[0].holder);
     if (holder == NULL)
         return;
     arl_ns duration = dice_between(&sim->dice, 0, 3 * sim->plan.grace);
@@ -376,7 +376,7 @@ static void block_holder(struct sim *sim)
         process_stall(sim, holder->process, duration);
 }
 
-bool failover_happen(struct sim *sim, struct process *process, enum fault_kind kind)
+bool failover_inject(struct sim *sim, struct process *process, enum fault_kind kind)
 {
     bool happened = inject(sim, process, kind);
     if (dice_chance(&sim->dice, 16))
@@ -387,7 +387,7 @@ bool failover_happen(struct sim *sim, struct process *process, enum fault_kind k
 
 /* ---- beginning and end ---- */
 
-static void ring_snapshot(struct sim *sim, struct alarm *alarm)
+static void on_snapshot(struct sim *sim, struct alarm *alarm)
 {
     for (int i = 0; i < sim->plan.nodes; i++) {
         struct host *host = &sim->replication.hosts[i];
@@ -401,19 +401,19 @@ static void ring_snapshot(struct sim *sim, struct alarm *alarm)
 void failover_start(struct sim *sim)
 {
     for (int i = 0; i < sim->plan.nodes; i++) {
-        sim->replication.hosts[i].boot = (struct alarm){.ring = ring_boot};
-        sim->replication.hosts[i].repoint = (struct alarm){.ring = ring_repoint};
-        sim->replication.hosts[i].backup = (struct alarm){.ring = ring_backup};
-        sim->replication.hosts[i].fail_back = (struct alarm){.ring = ring_fail_back};
+        sim->replication.hosts[i].boot = (struct alarm){.fire = on_boot};
+        sim->replication.hosts[i].repoint = (struct alarm){.fire = on_repoint};
+        sim->replication.hosts[i].backup = (struct alarm){.fire = on_backup};
+        sim->replication.hosts[i].fail_back = (struct alarm){.fire = on_fail_back};
     }
-    sim->faults.copy.ring = ring_snapshot;
+    sim->faults.copy.fire = on_snapshot;
 }
 
 void failover_stop(struct sim *sim)
 {
     for (int i = 0; i < sim->plan.nodes; i++) {
         struct host *host = &sim->replication.hosts[i];
-        host->cut_off_until = 0;
+        host->partitioned_until = 0;
         host->lag = arl_ns_min(host->lag, ARL_MS);
         host->node.server.fails_after = -1;
         agenda_unset(&sim->agenda, &host->transfer); /* the pump sets it anew */

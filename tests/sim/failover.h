@@ -10,7 +10,7 @@
 void failover_start(struct sim *sim);
 
 /* Injects a fault from FAULT_PROMOTE on. False if there was nothing to disturb. */
-bool failover_happen(struct sim *sim, struct process *process, enum fault_kind kind);
+bool failover_inject(struct sim *sim, struct process *process, enum fault_kind kind);
 
 /* Ends all partitions, starts all servers and points them at the latest primary. */
 void failover_stop(struct sim *sim);

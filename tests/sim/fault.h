@@ -12,22 +12,22 @@ struct process;
 
 enum fault_kind {
     /* safe */
-    FAULT_PAUSE,        /* a process does nothing */
-    FAULT_STALL,        /* a loop is blocked; its standby goes on */
-    FAULT_KEEP_GIL,     /* a loop and its watchdog thread are blocked; the rescue thread runs */
-    FAULT_CUT,          /* a connection is cut */
-    FAULT_FALL_SILENT,  /* a connection carries nothing any more, and nobody says so */
-    FAULT_SILENT,       /* the server does nothing */
-    FAULT_UNREACHABLE,  /* a connection is cut, and dialling fails for a while */
-    FAULT_SLOW_DIALS,   /* a connection is cut, and the next ones take long to make */
-    FAULT_MUTE,         /* .. and the next ones are made, but serve nobody */
-    FAULT_REFUSE,       /* the server answers everything with an error for a while */
-    FAULT_RATE_LIMIT,   /* .. everything beyond a few commands a second */
-    FAULT_SLOW_LINK,    /* a process's commands pass one after the other, slowly */
-    FAULT_FORGET,       /* the server forgets its scripts */
-    FAULT_ERROR,        /* a command is answered by an error */
-    FAULT_SCRIPT_FAILS, /* a script ends in the middle; what it has written stays */
-    FAULT_FORGE,        /* a push comes that nobody sent: without the token it needs, or from the past */
+    FAULT_PAUSE,            /* a process does nothing */
+    FAULT_STALL,            /* a loop is blocked; its standby goes on */
+    FAULT_KEEP_GIL,         /* a loop and its watchdog thread are blocked; the rescue thread runs */
+    FAULT_DISCONNECT,       /* a connection is cut */
+    FAULT_UNRESPONSIVE,     /* a connection carries nothing any more, and nobody says so */
+    FAULT_SERVER_PAUSE,     /* the server does nothing */
+    FAULT_UNREACHABLE,      /* a connection is cut, and dialling fails for a while */
+    FAULT_SLOW_CONNECT,     /* a connection is cut, and the next ones take long to make */
+    FAULT_DROP_CONNECTIONS, /* .. and the next ones are made, but serve nobody */
+    FAULT_REFUSE,           /* the server answers everything with an error for a while */
+    FAULT_RATE_LIMIT,       /* .. everything beyond a few commands a second */
+    FAULT_SLOW_LINK,        /* a process's commands pass one after the other, slowly */
+    FAULT_SCRIPT_FLUSH,     /* the server forgets its scripts */
+    FAULT_ERROR,            /* a command is answered by an error */
+    FAULT_SCRIPT_FAILS,     /* a script ends in the middle; what it has written stays */
+    FAULT_FORGE,            /* a push comes that nobody sent: without the token it needs, or from the past */
     FAULT_BREAK_QUEUE, /* the queue on the server is deleted, or is another type from now on, or holds junk */
     FAULT_KILL,        /* a process dies; another takes its place */
     FAULT_CLOSE,       /* a loop shuts down; another takes its place */
@@ -38,10 +38,10 @@ enum fault_kind {
     FAULT_OVERWRITE,                 /* .. set without asking */
     FAULT_SHORTEN,                   /* .. given a shorter TTL */
     FAULT_CHANGE_TYPE,               /* .. replaced by another type */
-    FAULT_EMPTY,                     /* the server restarts with nothing */
-    FAULT_GO_BACK,                   /* failover to a copy that is behind, at times without the queues */
+    FAULT_EMPTY_RESTART,             /* the server restarts with nothing */
+    FAULT_STALE_FAILOVER,            /* failover to a copy that is behind, at times without the queues */
     FAULT_CLOCK,                     /* the server's wall clock is set forward: keys end early */
-    FAULT_TWO_MASTERS,               /* the same failover, but the old master goes on for who has not heard */
+    FAULT_TWO_PRIMARIES,             /* the same failover, but the old master goes on for who has not heard */
     /* of failover schedules, which have the safe ones too (failover.c) */
     FAULT_PROMOTE,    /* any other server becomes the primary; the rest learn of it one by one */
     FAULT_CRASH,      /* a server restarts, empty or from a snapshot */
@@ -64,8 +64,8 @@ struct trap {
     enum fault_kind kind;
     enum fault_stage stage;
     enum arl_verb verb;
-    bool standby;        /* it was triggered by the watchdog thread or the rescue thread */
-    struct alarm spring; /* it happens once the step at hand is done */
+    bool watchdog;        /* it was triggered by the watchdog thread or the rescue thread */
+    struct alarm trigger; /* it happens once the step at hand is done */
 };
 
 #define FAULTS_MAX 64

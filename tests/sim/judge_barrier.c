@@ -29,9 +29,9 @@ void judge_barrier_written(struct sim *sim, struct process *process, const struc
     arl_ns justified = arl_ns_min(record->justified_wait, arl_ns_min(sim->plan.grace / 2, MAX_WAIT));
     arl_ns expected = arl_ns_max(justified, judge_usual_wait(sim));
     if (command->ttl != expected)
-        sim_blame(sim, JUDGE_LIVENESS,
-                  "p%d: WAIT may block for %lld ms, but the replicas' replies call for %lld ms",
-                  process->index, (long long)(command->ttl / ARL_MS), (long long)(expected / ARL_MS));
+        sim_violation(sim, JUDGE_LIVENESS,
+                      "p%d: WAIT may block for %lld ms, but the replicas' replies call for %lld ms",
+                      process->index, (long long)(command->ttl / ARL_MS), (long long)(expected / ARL_MS));
 }
 
 /* Missing replicas justify no longer WAIT. Slow ones do, until they have acknowledged a write quickly. */
@@ -50,7 +50,7 @@ static void limit_wait(struct barrier_record *record, int64_t term_ms)
 
 static bool serves_waiters(struct sim *sim, const struct process *process, int key, uint32_t token)
 {
-    const uint8_t *wanted = process->core->wanted(process->engine, sim->key_names[key]);
+    const uint8_t *wanted = process->core->wanted_token(process->engine, sim->key_names[key]);
     return wanted != NULL && ledger_find(sim, wanted) == token &&
            arl_key_holder(process->engine, sim->key_names[key], sim->plan.key_length) == NULL;
 }
@@ -75,7 +75,7 @@ static void settle(struct sim *sim, struct process *process, int64_t term_ms)
     }
 }
 
-void judge_barrier_cut(struct process *process)
+void judge_barrier_disconnected(struct process *process)
 {
     for (int i = 0; i < KEYS_MAX; i++)
         process->barrier.attempts[i].token = LEDGER_NOBODY;
@@ -113,9 +113,9 @@ static bool skipped_last_attempt(const struct sim *sim, const struct task *task)
 {
     const struct process *process = task->process;
     arl_ns written_at = process->barrier.attempts[task->key].written_at;
-    return task->want.limit == ARL_LIMIT_TIMEOUT && process->silence.unanswered == 0 &&
+    return task->options.limit == ARL_LIMIT_TIMEOUT && process->silence.unanswered == 0 &&
            process->flush.place == 0 && judge_is_undisturbed(sim, process, written_at) &&
-           written_at < task->asked_at + task->want.wait_timeout / 100 * 98 - RECENT_REFUSAL;
+           written_at < task->asked_at + task->options.wait_timeout / 100 * 98 - RECENT_REFUSAL;
 }
 
 void judge_barrier_event(struct sim *sim, const struct task *task, const struct arl_event *event)
@@ -123,15 +123,15 @@ void judge_barrier_event(struct sim *sim, const struct task *task, const struct 
     const struct key_attempt *attempt = &task->process->barrier.attempts[task->key];
     if (!plan_protects(&sim->plan) || task->stage != STAGE_WAITING || attempt->refusal != REFUSAL_UNCONFIRMED)
         return;
-    bool may_ask = task->want.limit != ARL_LIMIT_RETRIES || task->want.attempts > 0;
+    bool may_ask = task->options.limit != ARL_LIMIT_RETRIES || task->options.attempts > 0;
     if (event->cause == ARL_GAVE_UP && may_ask)
-        sim_blame(sim, JUDGE_BELIEF,
-                  "p%d.%d: k%d is reported as busy during a grace period or without replicas",
-                  task->process->index, task->index, task->key);
+        sim_violation(sim, JUDGE_BELIEF,
+                      "p%d.%d: k%d is reported as busy during a grace period or without replicas",
+                      task->process->index, task->index, task->key);
     if (event->cause != ARL_SERVER_ERROR || !attempt->refused)
         return;
     sim->seen[SEEN_UNCONFIRMED] = true;
     if (skipped_last_attempt(sim, task))
-        sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: gets an error for an old refusal, without a last attempt",
-                  task->process->index, task->index);
+        sim_violation(sim, JUDGE_LIVENESS, "p%d.%d: gets an error for an old refusal, without a last attempt",
+                      task->process->index, task->index);
 }

@@ -5,14 +5,14 @@
 #include "sim.h"
 
 /* So long (ns) an undisturbed process needs to renew its leases once it is connected. */
-#define CONFIRMS (250 * ARL_MS)
+#define RECONFIRM_WITHIN (250 * ARL_MS)
 
-arl_ns judge_belief_until(const struct task *task)
+arl_ns judge_valid_until(const struct task *task)
 {
-    return task->handle != NULL ? task->process->core->believed_until(task->handle) : 0;
+    return task->handle != NULL ? task->process->core->valid_until(task->handle) : 0;
 }
 
-struct task *judge_believer(struct sim *sim, uint32_t token)
+struct task *judge_valid_holder(struct sim *sim, uint32_t token)
 {
     const struct token *record = ledger_token(&sim->ledger, token);
     if (record->process == LEDGER_FOREIGN)
@@ -20,7 +20,7 @@ struct task *judge_believer(struct sim *sim, uint32_t token)
     struct process *process = &sim->processes[record->process];
     for (int i = 0; process->engine != NULL && i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
-        if (judge_belief_until(task) > process_now(process) &&
+        if (judge_valid_until(task) > process_now(process) &&
             ledger_find(sim, task->process->core->token(task->handle)) == token)
             return task;
     }
@@ -36,9 +36,9 @@ void judge_key_ended(void *ctx, int key, uint32_t token, enum server_end why)
         ledger_token(&sim->ledger, token)->taken_at = sim->now;
     judge_order_key_ended(sim, key, token, why);
     ledger_token(&sim->ledger, token)->freed |= why == ENDED_BY_RELEASE;
-    if (sim->plan.safe && judge_believer(sim, token) != NULL)
-        sim_blame(sim, JUDGE_BELIEF, "p%d believes in token %u, but k%d %s",
-                  ledger_token(&sim->ledger, token)->process, token, key, reasons[why]);
+    if (sim->plan.safe && judge_valid_holder(sim, token) != NULL)
+        sim_violation(sim, JUDGE_BELIEF, "p%d believes in token %u, but k%d %s",
+                      ledger_token(&sim->ledger, token)->process, token, key, reasons[why]);
     judge_key_changed(sim, key);
 }
 
@@ -84,16 +84,16 @@ static bool agrees(const struct task *task)
 static bool should_know(const struct sim *sim, const struct process *process, int key)
 {
     return !sim->plan.failover && sim->records[key].since < process->connected_at &&
-           judge_is_undisturbed(sim, process, sim->now - CONFIRMS - 4 * sim->plan.delay);
+           judge_is_undisturbed(sim, process, sim->now - RECONFIRM_WITHIN - 4 * sim->plan.delay);
 }
 
 static void judge_task(struct sim *sim, const struct process *process, struct task *task)
 {
-    arl_ns until = judge_belief_until(task), now = process_now(process);
+    arl_ns until = judge_valid_until(task), now = process_now(process);
     if (!agrees(task))
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: is in stage %d, but its handle in state %d", process->index,
-                  task->index, (int)task->stage,
-                  task->handle != NULL ? (int)task->process->core->state(task->handle) : -1);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: is in stage %d, but its handle in state %d", process->index,
+                      task->index, (int)task->stage,
+                      task->handle != NULL ? (int)task->process->core->state(task->handle) : -1);
     if (until != 0)
         judge_limit_holder(sim, task);
     if (until <= now)
@@ -101,19 +101,19 @@ static void judge_task(struct sim *sim, const struct process *process, struct ta
     uint32_t token = ledger_find(sim, task->process->core->token(task->handle));
     if (sim->server.keys[task->key].token != token &&
         (sim->plan.safe || should_know(sim, process, task->key)))
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, but k%d has %u", process->index,
-                  task->index, token, task->key, sim->server.keys[task->key].token);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, but k%d has %u", process->index,
+                      task->index, token, task->key, sim->server.keys[task->key].token);
     if (sim->plan.failover)
         judge_exclusion(sim, task, token);
     judge_timed_holder(sim, task);
     if (ledger_token(&sim->ledger, token)->lost)
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, which was reported lost", process->index,
-                  task->index, token);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, which was reported lost",
+                      process->index, task->index, token);
 }
 
 void judge_settled(struct sim *sim, struct process *process)
 {
-    server_go_to(&sim->server, sim->now);
+    server_advance(&sim->server, sim->now);
     for (int i = 0; process->engine != NULL && i < sim->plan.tasks; i++)
         judge_task(sim, process, &process->tasks[i]);
 }
@@ -122,30 +122,32 @@ void judge_renewed(struct sim *sim, const struct process *process, const struct 
 {
     const struct server_answer *answer = &message->answer;
     if (answer->outcome == ARL_EXECUTED && answer->value <= 0 &&
-        judge_believer(sim, message->command.token) != NULL)
-        sim_blame(sim, JUDGE_BELIEF, "p%d: believes in token %u, but was told that k%d is not its own",
-                  process->index, message->command.token, message->command.key);
+        judge_valid_holder(sim, message->command.token) != NULL)
+        sim_violation(sim, JUDGE_BELIEF, "p%d: believes in token %u, but was told that k%d is not its own",
+                      process->index, message->command.token, message->command.key);
 }
 
 void judge_loss_is_final(struct sim *sim, const struct process *process, const struct message *message)
 {
-    if (process->core == &core_today && message->answer.outcome == ARL_EXECUTED && message->answer.value <= 0)
+    if (process->core == &core_current && message->answer.outcome == ARL_EXECUTED &&
+        message->answer.value <= 0)
         ledger_token(&sim->ledger, message->command.token)->lost = true;
 }
 
-void judge_remaining(struct sim *sim, const struct task *task, arl_ns left, arl_ns believed_until)
+void judge_remaining(struct sim *sim, const struct task *task, arl_ns left, arl_ns valid_until)
 {
     arl_ns now = process_now(task->process);
-    if (left != arl_ns_max(believed_until - now, 0))
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: %lld ns are left, it says, and not %lld", task->process->index,
-                  task->index, (long long)left, (long long)(believed_until - now));
+    if (left != arl_ns_max(valid_until - now, 0))
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: %lld ns are left, it says, and not %lld",
+                      task->process->index, task->index, (long long)left, (long long)(valid_until - now));
 }
 
 /* Who wants one immediate answer waits for that, or for one dial, after the latest reply. Judged where the loop ran all the time. */
 bool judge_exceeds_attempt(const struct sim *sim, const struct task *task, arl_ns margin)
 {
-    arl_ns most = sim->plan.reply_timeout * 11 / 10 + sim->plan.dial_timeout + 2 * sim->plan.delay + margin;
-    return task->process->core == &core_today && process_still_until(task->process) < task->asked_at &&
+    arl_ns most =
+        sim->plan.reply_timeout * 11 / 10 + sim->plan.connect_timeout + 2 * sim->plan.delay + margin;
+    return task->process->core == &core_current && process_inactive_until(task->process) < task->asked_at &&
            sim->now - arl_ns_max(task->asked_at, task->process->replied_at) >
                (most + 2 * ARL_TIMER_SLACK) * 102 / 100;
 }
@@ -163,19 +165,20 @@ static bool may_end(const struct sim *sim, const struct task *task, enum arl_cau
         cause = ARL_REPLY_TIMEOUT;
     if (cause == ARL_REPLY_TIMEOUT)
         waited -= judge_silence_unread(process);
-    bool away = cause == ARL_UNREACHABLE || cause == ARL_SERVER_ERROR || cause == ARL_MOVED;
-    arl_ns for_good = cause == ARL_UNREACHABLE ? process->final_since : process->refused_at;
-    if (away && (for_good >= task->asked_at || process->core->oldest))
+    bool unavailable = cause == ARL_UNREACHABLE || cause == ARL_SERVER_ERROR || cause == ARL_MOVED;
+    arl_ns permanent_at = cause == ARL_UNREACHABLE ? process->final_since : process->refused_at;
+    if (unavailable && (permanent_at >= task->asked_at || process->core->oldest))
         return true;
-    switch (task->want.limit) {
+    switch (task->options.limit) {
     case ARL_LIMIT_NONE:
         return false;
     case ARL_LIMIT_TIMEOUT:
-        return waited >= task->want.wait_timeout;
+        return waited >= task->options.wait_timeout;
     case ARL_LIMIT_RETRIES:
         if (cause == ARL_REPLY_TIMEOUT) /* also while it reconnects after a timeout */
-            return waited >= arl_ns_min(sim->plan.reply_timeout, sim->plan.dial_timeout + sim->plan.patience);
-        return waited >= (away ? sim->plan.patience : 0);
+            return waited >=
+                   arl_ns_min(sim->plan.reply_timeout, sim->plan.connect_timeout + sim->plan.retry_budget);
+        return waited >= (unavailable ? sim->plan.retry_budget : 0);
     case ARL_LIMIT_NONBLOCKING:
         return !judge_exceeds_attempt(sim, task, 0);
     }
@@ -192,30 +195,31 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
     judge_barrier_event(sim, task, event);
     if (event->kind == ARL_EVENT_EXTENDED) {
         if (!task->extending)
-            sim_blame(sim, JUDGE_BELIEF, "p%d.%d: an answer to no extension", process, task->index);
+            sim_violation(sim, JUDGE_BELIEF, "p%d.%d: an answer to no extension", process, task->index);
         return;
     }
     judge_wait_ended(sim, task, event->cause);
     judge_call_ended(sim, task, event->cause);
     if (task->stage == STAGE_IDLE || task->stage == STAGE_ENDED)
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: ended a second time", process, task->index);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended a second time", process, task->index);
     if (lost != (task->stage == STAGE_HELD) && event->cause != ARL_CLOSED)
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %d in stage %d", process, task->index,
-                  (int)event->cause, (int)task->stage);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %d in stage %d", process, task->index,
+                      (int)event->cause, (int)task->stage);
     if (reason != (event->reason != 0))
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: cause %d with reason %d", process, task->index,
-                  (int)event->cause, (int)event->reason);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: cause %d with reason %d", process, task->index,
+                      (int)event->cause, (int)event->reason);
     if (lost && sim->plan.safe && event->reason >= ARL_DELETED &&
         sim->server.keys[task->key].token == task->token)
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: it is reported that k%d is not its own, but token %u has it",
-                  process, task->index, task->key, task->token);
+        sim_violation(sim, JUDGE_BELIEF,
+                      "p%d.%d: it is reported that k%d is not its own, but token %u has it", process,
+                      task->index, task->key, task->token);
     if (event->cause == ARL_NOT_OWNED && ledger_token(&sim->ledger, task->token)->freed)
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: it has released token %u, but is told that it was lost",
-                  process, task->index, task->token);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: it has released token %u, but is told that it was lost",
+                      process, task->index, task->token);
     if (!may_end(sim, task, event->cause))
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: limit %d, but it ended with cause %d after %lld ms", process,
-                  task->index, (int)task->want.limit, (int)event->cause,
-                  (long long)((sim->now - task->asked_at) / ARL_MS));
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: limit %d, but it ended with cause %d after %lld ms",
+                      process, task->index, (int)task->options.limit, (int)event->cause,
+                      (long long)((sim->now - task->asked_at) / ARL_MS));
     if (lost && task->token != LEDGER_NOBODY)
         ledger_token(&sim->ledger, task->token)->lost = true;
 }
@@ -227,9 +231,9 @@ void judge_write(struct sim *sim, const struct task *task)
     uint64_t *highest = &sim->records[task->key].highest;
     uint64_t number = ledger_token(&sim->ledger, task->token)->number;
     if (number < *highest && sim->plan.safe)
-        sim_blame(sim, JUDGE_BELIEF,
-                  "p%d.%d: its write to k%d with token %u came after one of a later holder",
-                  task->process->index, task->index, task->key, task->token);
+        sim_violation(sim, JUDGE_BELIEF,
+                      "p%d.%d: its write to k%d with token %u came after one of a later holder",
+                      task->process->index, task->index, task->key, task->token);
     if (number > *highest)
         *highest = number;
 }

@@ -14,7 +14,7 @@
 
 static bool is_judged(const struct task *task)
 {
-    return task->process->core == &core_today && task->want.limit == ARL_LIMIT_TIMEOUT &&
+    return task->process->core == &core_current && task->options.limit == ARL_LIMIT_TIMEOUT &&
            task->stage == STAGE_WAITING;
 }
 
@@ -23,7 +23,7 @@ static bool has_holder(const struct task *task)
 {
     for (int i = 0; i < TASKS_MAX; i++) {
         const struct task *other = &task->process->tasks[i];
-        if (other->key == task->key && judge_belief_until(other) != 0)
+        if (other->key == task->key && judge_valid_until(other) != 0)
             return true;
     }
     return false;
@@ -32,7 +32,7 @@ static bool has_holder(const struct task *task)
 /* Returns when (ns, local) the task called arl_acquire. */
 static arl_ns began_at(const struct task *task)
 {
-    return task->wait.deadline - task->want.wait_timeout;
+    return task->wait.deadline - task->options.wait_timeout;
 }
 
 /* Returns for how long (ns) a first attempt waits without any reply. */
@@ -74,7 +74,7 @@ static void record_reply(struct sim *sim, struct process *process, const struct 
     *redirected_like(history, command->verb) -= message->redirected;
     if (executed && !release)
         process->history.unreachable = false;
-    if (outcome == ARL_NO_SCRIPT || (!release && ledger_token(&sim->ledger, command->token)->left))
+    if (outcome == ARL_NO_SCRIPT || (!release && ledger_token(&sim->ledger, command->token)->retired))
         return;
     history->failing |= !release && (outcome == ARL_TRANSIENT_ERROR || outcome == ARL_STALE_CONNECTION);
     arl_ns pause = executed && release ? MAX_PAUSE_AFTER_RELEASE : MAX_BACKOFF;
@@ -90,7 +90,7 @@ void judge_wait_begun(struct sim *sim, struct task *task)
     const struct outage_record *outage = &task->process->outage;
     const struct key_history *history = &task->process->history.keys[task->key];
     int redirected = history->redirected_releases + history->redirected_others;
-    task->wait = (struct wait_record){.deadline = now + task->want.wait_timeout,
+    task->wait = (struct wait_record){.deadline = now + task->options.wait_timeout,
                                       .written_at = ARL_NEVER,
                                       .in_outage = task->process->history.unreachable || history->failing,
                                       .redirected = redirected > 0,
@@ -125,7 +125,7 @@ void judge_wait_replied(struct sim *sim, struct process *process, const struct m
     if (command->token == LEDGER_NOBODY)
         return;
     record_reply(sim, process, message);
-    if (ledger_token(&sim->ledger, command->token)->left || outcome == ARL_NO_SCRIPT)
+    if (ledger_token(&sim->ledger, command->token)->retired || outcome == ARL_NO_SCRIPT)
         return;
     /* A relay's refusal proves nothing, and a protected engine first awaits the barrier. */
     bool taken =
@@ -154,7 +154,7 @@ void judge_wait_pushed(struct sim *sim, struct process *process, int key, uint32
 
 void judge_wait_timed_out(const struct sim *sim, struct process *process, bool certain)
 {
-    arl_ns attempt = arl_ns_max(sim->plan.dial_timeout, sim->plan.reply_timeout);
+    arl_ns attempt = arl_ns_max(sim->plan.connect_timeout, sim->plan.reply_timeout);
     process->outage = (struct outage_record){process_now(process) + attempt, certain};
 }
 
@@ -196,8 +196,8 @@ static void judge_silent_server(struct sim *sim, const struct task *task)
 {
     arl_ns margin = allowed_pause(sim, task) + last_attempt(task) + 2 * ARL_TIMER_SLACK;
     if (process_now(task->process) > task->wait.deadline + margin && judge_exceeds_attempt(sim, task, margin))
-        sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: waits for more than one attempt, past its deadline",
-                  task->process->index, task->index);
+        sim_violation(sim, JUDGE_LIVENESS, "p%d.%d: waits for more than one attempt, past its deadline",
+                      task->process->index, task->index);
 }
 
 void judge_waits_ticked(struct sim *sim, struct process *process)
@@ -214,14 +214,14 @@ void judge_waits_ticked(struct sim *sim, struct process *process)
         if (wait->expired_at == 0)
             wait->expired_at = now;
         if (now >= wait->expired_at + last_attempt(task))
-            sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: waits past its deadline", process->index, i);
+            sim_violation(sim, JUDGE_LIVENESS, "p%d.%d: waits past its deadline", process->index, i);
     }
 }
 
 void judge_waits_drained(struct sim *sim, struct process *process, const struct arl_output *out)
 {
     arl_ns now = process_now(process);
-    for (int i = 0; process->core == &core_today && i < sim->plan.tasks; i++) {
+    for (int i = 0; process->core == &core_current && i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
         struct wait_record *wait = &task->wait;
         if (task->stage != STAGE_WAITING && task->stage != STAGE_GRANTED)
@@ -235,7 +235,7 @@ void judge_waits_drained(struct sim *sim, struct process *process, const struct 
             sim->seen[SEEN_SLOW_FIRST_ATTEMPT] |= now > wait->deadline;
         } else if (out->tick_at >
                    arl_ns_max(wait->deadline, now + 1) + last_attempt(task) + ARL_TIMER_SLACK) {
-            sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: wants no tick at its deadline", process->index, i);
+            sim_violation(sim, JUDGE_LIVENESS, "p%d.%d: wants no tick at its deadline", process->index, i);
         }
     }
 }
@@ -255,7 +255,7 @@ static bool may_time_out(const struct sim *sim, const struct task *task)
         return now - asked_at >= attempt_timeout(sim);
     if (healthy) /* every reply restarts the timeout, however slow the server is */
         return now - arl_ns_max(asked_at, process->silence.since) >= sim->plan.reply_timeout;
-    return now - asked_at >= arl_ns_min(sim->plan.reply_timeout, sim->plan.dial_timeout);
+    return now - asked_at >= arl_ns_min(sim->plan.reply_timeout, sim->plan.connect_timeout);
 }
 
 void judge_wait_ended(struct sim *sim, const struct task *task, enum arl_cause cause)
@@ -264,11 +264,11 @@ void judge_wait_ended(struct sim *sim, const struct task *task, enum arl_cause c
     if (!is_judged(task) || cause == ARL_CLOSED)
         return;
     if (cause == ARL_GAVE_UP && !wait->maybe_taken)
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: reports k%d as taken, but has not learned that",
-                  task->process->index, task->index, task->key);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: reports k%d as taken, but has not learned that",
+                      task->process->index, task->index, task->key);
     if (!wait->maybe_taken && !wait->maybe_failed && !may_time_out(sim, task))
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: ends with cause %d during its first attempt",
-                  task->process->index, task->index, (int)cause);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ends with cause %d during its first attempt",
+                      task->process->index, task->index, (int)cause);
     if (!wait->applies)
         judge_silent_server(sim, task);
     sim->seen[SEEN_FIRST_ATTEMPT_TIMEOUT] |= !wait->maybe_taken && !wait->maybe_failed;

@@ -30,19 +30,19 @@ static arl_ns open_to_rival_at(const struct sim *sim, const struct host *host, i
 
 static void judge_lease(struct sim *sim, const struct task *task, uint32_t token)
 {
-    arl_ns until = judge_belief_until(task);
+    arl_ns until = judge_valid_until(task);
     if (sim->plan.control != CONTROL_NONE)
         return;
     if (!ledger_token(&sim->ledger, token)->after_grace)
-        sim_blame(sim, JUDGE_BELIEF, "the hold of token %u began in a grace period", token);
+        sim_violation(sim, JUDGE_BELIEF, "the hold of token %u began in a grace period", token);
     /* A new term could begin at any moment. */
     if (until > clock_shows(&task->process->clock, sim->now + sim->plan.grace))
-        sim_blame(sim, JUDGE_BELIEF, "the lease of token %u is longer than the grace period", token);
+        sim_violation(sim, JUDGE_BELIEF, "the lease of token %u is longer than the grace period", token);
     for (int i = 0; i < sim->plan.nodes; i++) {
         arl_ns at = open_to_rival_at(sim, &sim->replication.hosts[i], task->key, token);
         if (at != ARL_NEVER && until > clock_shows(&task->process->clock, at))
-            sim_blame(sim, JUDGE_BELIEF, "s%d could grant k%d before the lease of token %u ends", i,
-                      task->key, token);
+            sim_violation(sim, JUDGE_BELIEF, "s%d could grant k%d before the lease of token %u ends", i,
+                          task->key, token);
     }
 }
 
@@ -61,10 +61,10 @@ static void report_overlap(struct sim *sim, const struct task *task, uint32_t to
     NOTE(sim, "tokens %u and %u overlap", token, other);
     sim->overlapped = sim->stopped = true;
     if (sim->plan.control == CONTROL_NONE)
-        sim_blame(sim, JUDGE_EXCLUSION,
-                  "p%d and p%d both hold k%d (tokens %u and %u; %d servers, replicas=%d)",
-                  task->process->index, ledger_token(&sim->ledger, other)->process, task->key, token, other,
-                  sim->plan.nodes, sim->plan.replicas);
+        sim_violation(sim, JUDGE_EXCLUSION,
+                      "p%d and p%d both hold k%d (tokens %u and %u; %d servers, replicas=%d)",
+                      task->process->index, ledger_token(&sim->ledger, other)->process, task->key, token,
+                      other, sim->plan.nodes, sim->plan.replicas);
 }
 
 void judge_exclusion(struct sim *sim, const struct task *task, uint32_t number)
@@ -73,7 +73,7 @@ void judge_exclusion(struct sim *sim, const struct task *task, uint32_t number)
     uint32_t *holder = &sim->records[task->key].holder;
     if (*holder != number) {
         /* A lease that comes back after another holder's turn has hidden that turn from its task. */
-        if (judge_believer(sim, *holder) != NULL || token->held_since != 0)
+        if (judge_valid_holder(sim, *holder) != NULL || token->held_since != 0)
             report_overlap(sim, task, number, *holder);
         *holder = number;
         token->held_since = sim->now;
@@ -89,7 +89,7 @@ void judge_exclusion(struct sim *sim, const struct task *task, uint32_t number)
 arl_ns judge_owed_until(struct sim *sim, const struct task *task)
 {
     const struct server_key *key = &sim_primary(sim)->keys[task->key];
-    if (task->want.renewed)
+    if (task->options.renewed)
         return task->ends_at;
     /* The engine knows K's expiry only if its latest command was a check that changed nothing. */
     if (!sim->plan.healthy || task->extending || key->token != task->token ||
@@ -105,8 +105,8 @@ void judge_failover_event(struct sim *sim, const struct task *task, const struct
     /* judge_kept covers blocked loops. */
     if (event->cause == ARL_LOST && task->process->stalled_until == 0 &&
         process_now(task->process) < judge_owed_until(sim, task))
-        sim_blame(sim, JUDGE_LIVENESS, "token %u is lost, but no server has failed", task->token);
+        sim_violation(sim, JUDGE_LIVENESS, "token %u is lost, but no server has failed", task->token);
     if (event->cause == ARL_SERVER_ERROR && !sim->plan.first_use)
-        sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: gets an error, but no server has failed",
-                  task->process->index, task->index);
+        sim_violation(sim, JUDGE_LIVENESS, "p%d.%d: gets an error, but no server has failed",
+                      task->process->index, task->index);
 }

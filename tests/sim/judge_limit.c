@@ -12,13 +12,13 @@ static arl_ns longest_ttl(arl_ns rest)
 
 void judge_limit_written(struct sim *sim, const struct server_command *command, bool by_watchdog)
 {
-    const struct task *task = judge_believer(sim, command->token);
+    const struct task *task = judge_valid_holder(sim, command->token);
     if (task == NULL || task->ends_at == ARL_NEVER)
         return;
     arl_ns rest = task->ends_at - process_now(task->process);
     if (command->ttl > longest_ttl(rest))
-        sim_blame(sim, JUDGE_WIRE, "token %u gets a TTL of %lld ms, but its time limit is in %lld ms",
-                  command->token, (long long)(command->ttl / ARL_MS), (long long)(rest / ARL_MS));
+        sim_violation(sim, JUDGE_WIRE, "token %u gets a TTL of %lld ms, but its time limit is in %lld ms",
+                      command->token, (long long)(command->ttl / ARL_MS), (long long)(rest / ARL_MS));
     sim->seen[SEEN_WATCHDOG_TO_LIMIT] |= by_watchdog && command->ttl >= rest;
 }
 
@@ -29,7 +29,7 @@ void judge_limit_grant(struct sim *sim, const struct task *task)
         return;
     sim->seen[SEEN_HAND_OFF_WITH_LIMIT] |= task->at_most != ARL_NEVER;
     if (token->ending_from != 0 && process_now(task->process) > token->ending_from)
-        sim_blame(sim, JUDGE_LIVENESS, "token %u is handed off just before its time limit", task->token);
+        sim_violation(sim, JUDGE_LIVENESS, "token %u is handed off just before its time limit", task->token);
     token->ending_from = 0;
 }
 
@@ -37,10 +37,10 @@ void judge_limit_holder(struct sim *sim, struct task *task)
 {
     if (task->ends_at == ARL_NEVER)
         return;
-    ledger_token(&sim->ledger, task->token)->ending_from = task->ends_at - task->want.ttl / 2;
-    arl_ns until = judge_belief_until(task);
+    ledger_token(&sim->ledger, task->token)->ending_from = task->ends_at - task->options.ttl / 2;
+    arl_ns until = judge_valid_until(task);
     if (until > task->ends_at)
-        sim_blame(sim, JUDGE_BELIEF, "the lease of token %u outlasts its time limit", task->token);
+        sim_violation(sim, JUDGE_BELIEF, "the lease of token %u outlasts its time limit", task->token);
     task->reaches_limit = until == task->ends_at;
 }
 
@@ -48,27 +48,27 @@ static void judge_limit_reached(struct sim *sim, const struct task *task)
 {
     const struct process *process = task->process;
     if (process_now(process) < task->ends_at) {
-        sim_blame(sim, JUDGE_BELIEF, "token %u is lost for a time limit that it has not reached",
-                  task->token);
+        sim_violation(sim, JUDGE_BELIEF, "token %u is lost for a time limit that it has not reached",
+                      task->token);
         return;
     }
-    bool stalled = process_still_until(process) >= clock_reaches(&process->clock, task->ends_at);
+    bool stalled = process_inactive_until(process) >= clock_reaches(&process->clock, task->ends_at);
     if (!stalled && process_now(process) > task->ends_at + LOSS_REPORTED_IN + sim->plan.delay)
-        sim_blame(sim, JUDGE_LIVENESS, "the time limit of token %u is reported late", task->token);
+        sim_violation(sim, JUDGE_LIVENESS, "the time limit of token %u is reported late", task->token);
     sim->seen[SEEN_LIMIT] = true;
     sim->seen[SEEN_LIMIT_IN_STALL] |= stalled;
 }
 
 void judge_limit_event(struct sim *sim, const struct task *task, const struct arl_event *event)
 {
-    if (!task->want.renewed || task->process->core != &core_today || event->cause != ARL_LOST ||
+    if (!task->options.renewed || task->process->core != &core_current || event->cause != ARL_LOST ||
         event->kind != ARL_EVENT_ENDED)
         return;
     if (event->reason == ARL_TTL_ELAPSED)
         judge_limit_reached(sim, task);
     else if (task->reaches_limit && event->reason < ARL_DELETED)
-        sim_blame(sim, JUDGE_BELIEF, "token %u has reached its time limit, but is lost for reason %d",
-                  task->token, (int)event->reason);
+        sim_violation(sim, JUDGE_BELIEF, "token %u has reached its time limit, but is lost for reason %d",
+                      task->token, (int)event->reason);
     else if (sim->plan.calm)
-        sim_blame(sim, JUDGE_LIVENESS, "token %u is lost, but nothing has failed", task->token);
+        sim_violation(sim, JUDGE_LIVENESS, "token %u is lost, but nothing has failed", task->token);
 }

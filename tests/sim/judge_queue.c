@@ -4,8 +4,8 @@
 
 void judge_queue_withdrawn(struct sim *sim, const struct task *task)
 {
-    const uint8_t *id = core_today.wanted(task->process->engine, sim->key_names[task->key]);
-    if (id != NULL && core_today.state(task->handle) == ARL_WAITING && !task_shares_key(sim, task))
+    const uint8_t *id = core_current.wanted_token(task->process->engine, sim->key_names[task->key]);
+    if (id != NULL && core_current.state(task->handle) == ARL_WAITING && !task_shares_key(sim, task))
         ledger_token(&sim->ledger, ledger_find(sim, id))->queue.withdrawn = true;
 }
 
@@ -17,13 +17,13 @@ void judge_queue_informed(struct sim *sim, uint32_t token)
 void judge_queue_written(struct sim *sim, const struct server_command *command)
 {
     const struct token *token = ledger_token(&sim->ledger, command->token);
-    if (command->verb != ARL_LEAVE || command->earlier)
+    if (command->verb != ARL_LEAVE || command->earlier_release)
         return;
     if (command->late && (token->granted || token->queue.withdrawn))
-        sim_blame(sim, JUDGE_WIRE, "token %u claims a late grant, but its waiter did not give up",
-                  command->token);
+        sim_violation(sim, JUDGE_WIRE, "token %u claims a late grant, but its waiter did not give up",
+                      command->token);
     if (!command->late && token->queued && !token->queue.informed && !token->queue.withdrawn)
-        sim_blame(sim, JUDGE_WIRE, "token %u does not report that its waiter gave up", command->token);
+        sim_violation(sim, JUDGE_WIRE, "token %u does not report that its waiter gave up", command->token);
 }
 
 void judge_queue_executed(struct sim *sim, const struct server_command *command)
@@ -42,7 +42,7 @@ void judge_queue_executed(struct sim *sim, const struct server_command *command)
 /* Other faults lose or repeat entries, and a twin's entries stay in the queue when this key is served. */
 static bool is_orderly(const struct sim *sim)
 {
-    return (sim->plan.calm || sim->plan.outside_only) && !sim->server.twins;
+    return (sim->plan.calm || sim->plan.outside_only) && !sim->server.shared_queue;
 }
 
 void judge_queue_served(struct sim *sim, int key, uint32_t token)
@@ -54,8 +54,8 @@ void judge_queue_served(struct sim *sim, int key, uint32_t token)
     for (int i = 0; is_orderly(sim) && i < queue->count; i++) {
         uint32_t other = queue->entries[i].token;
         if ((ledger_token(&sim->ledger, other)->queue.arrival > arrival) == serves_newest)
-            sim_blame(sim, JUDGE_WIRE, "token %u gets k%d before token %u, which is %s", token, key, other,
-                      serves_newest ? "newer" : "older");
+            sim_violation(sim, JUDGE_WIRE, "token %u gets k%d before token %u, which is %s", token, key,
+                          other, serves_newest ? "newer" : "older");
     }
 }
 
@@ -68,7 +68,7 @@ void judge_queue_hold(struct sim *sim, const struct task *task)
     for (int i = 0; i < queue->count; i++) {
         uint32_t other = queue->entries[i].token;
         if (--ledger_token(&sim->ledger, other)->queue.holds_ahead < 0)
-            sim_blame(sim, JUDGE_WIRE, "token %u waits for more holds than there were entries ahead of it",
-                      other);
+            sim_violation(sim, JUDGE_WIRE,
+                          "token %u waits for more holds than there were entries ahead of it", other);
     }
 }

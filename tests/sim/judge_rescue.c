@@ -8,28 +8,28 @@
 static arl_ns period_of(const struct sim *sim, const struct task *task)
 {
     if (!plan_protects(&sim->plan))
-        return task->want.ttl;
-    return task->want.renewed ? arl_ns_min(task->want.ttl, sim->plan.grace) : sim->plan.grace;
+        return task->options.ttl;
+    return task->options.renewed ? arl_ns_min(task->options.ttl, sim->plan.grace) : sim->plan.grace;
 }
 
 static arl_ns stall_limit_at(const struct task *task)
 {
-    return arl_ns_add(task->process->core->own_at(task->handle), task->want.stall_limit);
+    return arl_ns_add(task->process->core->last_confirmed_at(task->handle), task->options.stall_limit);
 }
 
 /* Returns whether the task has a valid lease that may be renewed, with at most so many thirds left. */
 static bool is_due(const struct sim *sim, const struct task *task, int thirds)
 {
-    arl_ns now = process_now(task->process), until = judge_belief_until(task);
+    arl_ns now = process_now(task->process), until = judge_valid_until(task);
     return until > now && until < task->ends_at && now < stall_limit_at(task) &&
-           (task->want.renewed || plan_protects(&sim->plan)) &&
+           (task->options.renewed || plan_protects(&sim->plan)) &&
            until - now <= period_of(sim, task) / 3 * thirds;
 }
 
 void judge_rescue_grant(struct task *task)
 {
     arl_ns now = process_now(task->process);
-    task->rescue = (struct rescue_record){.not_before = now + (judge_belief_until(task) - now) / 2};
+    task->rescue = (struct rescue_record){.not_before = now + (judge_valid_until(task) - now) / 2};
 }
 
 /* Nothing wakes the thread if a reply shortens a lease or restarts its stall_limit. */
@@ -37,10 +37,10 @@ void judge_rescue_next_check(struct sim *sim, const struct process *process)
 {
     for (int i = 0; i < sim->plan.tasks; i++) {
         const struct task *task = &process->tasks[i];
-        if (task->want.renewed && judge_belief_until(task) != 0 &&
+        if (task->options.renewed && judge_valid_until(task) != 0 &&
             process->rescue.check_at > process_now(process) + period_of(sim, task) / 3)
-            sim_blame(sim, JUDGE_LIVENESS, "the rescue thread may sleep through the last third of token %u",
-                      task->token);
+            sim_violation(sim, JUDGE_LIVENESS,
+                          "the rescue thread may sleep through the last third of token %u", task->token);
     }
 }
 
@@ -53,7 +53,7 @@ void judge_rescue_attempt(struct sim *sim, struct process *process)
         struct rescue_record *record = &task->rescue;
         if (!is_due(sim, task, 2))
             continue;
-        bool repeats = record->valid_until == judge_belief_until(task);
+        bool repeats = record->valid_until == judge_valid_until(task);
         if (is_due(sim, task, 1) && now >= record->not_before) {
             in_danger = true;
             justified |= !repeats || now - record->attempted_at > period_of(sim, task) / 3 / MAX_ATTEMPTS;
@@ -61,27 +61,27 @@ void judge_rescue_attempt(struct sim *sim, struct process *process)
         }
         record->not_before = 0; /* once a lease has joined an attempt, only the retry delay applies */
         record->attempted_at = now;
-        record->valid_until = judge_belief_until(task);
+        record->valid_until = judge_valid_until(task);
     }
     if (!justified)
-        sim_blame(sim, JUDGE_WIRE, "p%d: its rescue thread connects %s", process->index,
-                  in_danger ? "too often" : "although no lease is in danger");
+        sim_violation(sim, JUDGE_WIRE, "p%d: its rescue thread connects %s", process->index,
+                      in_danger ? "too often" : "although no lease is in danger");
 }
 
 void judge_rescue_written(struct sim *sim, struct task *task, const struct server_command *command)
 {
     const struct process *process = task->process;
     const struct token *token = ledger_token(&sim->ledger, command->token);
-    if (token->left || judge_believer(sim, command->token) != task || !is_due(sim, task, 2))
-        sim_blame(sim, JUDGE_WIRE, "token %u is rescued, but is not due", command->token);
-    else if (process_now(process) > arl_ns_add(token->own_at, task->want.stall_limit))
-        sim_blame(sim, JUDGE_WIRE, "token %u is rescued after its stall_limit", command->token);
-    else if (!task->want.renewed && command->ttl > ARL_MS)
-        sim_blame(sim, JUDGE_WIRE, "a rescue lengthens the timed lock of token %u", command->token);
+    if (token->retired || judge_valid_holder(sim, command->token) != task || !is_due(sim, task, 2))
+        sim_violation(sim, JUDGE_WIRE, "token %u is rescued, but is not due", command->token);
+    else if (process_now(process) > arl_ns_add(token->last_confirmed_at, task->options.stall_limit))
+        sim_violation(sim, JUDGE_WIRE, "token %u is rescued after its stall_limit", command->token);
+    else if (!task->options.renewed && command->ttl > ARL_MS)
+        sim_violation(sim, JUDGE_WIRE, "a rescue lengthens the timed lock of token %u", command->token);
     judge_limit_written(sim, command, false);
     task->rescue.sent_at = process_now(process);
     sim->seen[SEEN_RESCUE_TO_LIMIT] |= command->ttl >= task->ends_at - process_now(process);
-    const struct conn *watchdog = process->standby.conn;
+    const struct conn *watchdog = process->watchdog.conn;
     sim->seen[SEEN_THREE_RENEWERS] |=
         process->silence.renewal.request != 0 && watchdog != NULL &&
         !(arl_link_alone(&watchdog->commands) && arl_link_alone(&watchdog->replies));
@@ -91,8 +91,8 @@ void judge_rescue_batch(struct sim *sim, const struct process *process)
 {
     for (int i = 0; i < sim->plan.tasks; i++) {
         const struct task *task = &process->tasks[i];
-        if (task->want.renewed && is_due(sim, task, 2) && task->rescue.sent_at != process_now(process))
-            sim_blame(sim, JUDGE_WIRE, "token %u is missing from a rescue", task->token);
+        if (task->options.renewed && is_due(sim, task, 2) && task->rescue.sent_at != process_now(process))
+            sim_violation(sim, JUDGE_WIRE, "token %u is missing from a rescue", task->token);
     }
 }
 
@@ -125,15 +125,15 @@ void judge_rescued(struct sim *sim, const struct process *process)
         return;
     for (int i = 0; i < sim->plan.tasks; i++) {
         const struct task *task = &process->tasks[i];
-        arl_ns until = judge_belief_until(task);
+        arl_ns until = judge_valid_until(task);
         if (task->stage != STAGE_HELD || until == 0 || until > process_now(process))
             continue;
-        arl_ns owed_until = task->want.renewed          ? task->ends_at
-                            : task->kept == task->token ? task->kept_until
-                                                        : 0;
+        arl_ns owed_until = task->options.renewed                ? task->ends_at
+                            : task->token_to_keep == task->token ? task->kept_until
+                                                                 : 0;
         if (until < arl_ns_min(owed_until, stall_limit_at(task)) && had_time(sim, task, until))
-            sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: the rescue thread did not keep token %u", process->index,
-                      i, task->token);
+            sim_violation(sim, JUDGE_LIVENESS, "p%d.%d: the rescue thread did not keep token %u",
+                          process->index, i, task->token);
     }
 }
 
@@ -142,7 +142,7 @@ void judge_rescue_watchdog_reply(struct sim *sim, struct process *process, uint3
     judge_rescued(sim, process);
     for (int i = 0; i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
-        if (task->token == token && judge_belief_until(task) <= process_now(process))
+        if (task->token == token && judge_valid_until(task) <= process_now(process))
             task->rescue.late_reply_at = process_now(process);
     }
 }

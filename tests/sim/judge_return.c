@@ -21,7 +21,7 @@ static struct cleanup *cleanup_of(struct sim *sim, uint32_t token)
 
 static bool uses_queue(const struct process *process, const struct cleanup *cleanup)
 {
-    return cleanup->has_channel && process->conn != NULL && process->conn->listener != 0;
+    return cleanup->has_channel && process->conn != NULL && process->conn->channel != 0;
 }
 
 /* Returns whether the release has had one connection and no error reply. */
@@ -42,18 +42,18 @@ static void make_due(const struct process *process, struct cleanup *cleanup)
 static void judge_release_written(struct sim *sim, const struct process *process, int verb, uint32_t token)
 {
     const struct cleanup *cleanup = cleanup_of(sim, token);
-    if (process->core != &core_today || cleanup->failed)
+    if (process->core != &core_current || cleanup->failed)
         return;
     if (cleanup->due_in != 0 && cleanup->due_in <= process->output.idle_count)
-        sim_blame(sim, JUDGE_WIRE, "p%d: the %s of token %u was not ready when its call ended",
-                  process->index, judge_verb_name(verb), token);
+        sim_violation(sim, JUDGE_WIRE, "p%d: the %s of token %u was not ready when its call ended",
+                      process->index, judge_verb_name(verb), token);
     if (verb == ARL_RELEASE && cleanup->last_user && uses_queue(process, cleanup))
-        sim_blame(sim, JUDGE_WIRE, "p%d: token %u bypasses the queue, but no call waits to serve it",
-                  process->index, token);
+        sim_violation(sim, JUDGE_WIRE, "p%d: token %u bypasses the queue, but no call waits to serve it",
+                      process->index, token);
     if (verb == ARL_LEAVE && !cleanup->unowned && is_healthy(process, cleanup) &&
         process_now(process) < cleanup->gap_until)
-        sim_blame(sim, JUDGE_LIVENESS, "p%d: token %u leaves no gap for polling clients", process->index,
-                  token);
+        sim_violation(sim, JUDGE_LIVENESS, "p%d: token %u leaves no gap for polling clients", process->index,
+                      token);
     sim->seen[SEEN_ROLLBACK] |= cleanup->due_in != 0;
     sim->seen[SEEN_ROLLBACK_IN_BARRIER] |= cleanup->due_in != 0 && process->output.in_barrier;
 }
@@ -106,17 +106,17 @@ void judge_return_replied(struct sim *sim, struct process *process, const struct
     make_due(process, cleanup);
 }
 
-static void blame_early_return(struct sim *sim, const struct process *process, uint32_t token)
+static void report_early_return(struct sim *sim, const struct process *process, uint32_t token)
 {
-    sim_blame(sim, JUDGE_WIRE, "p%d: a release has returned, but token %u still owes a command",
-              process->index, token);
+    sim_violation(sim, JUDGE_WIRE, "p%d: a release has returned, but token %u still owes a command",
+                  process->index, token);
 }
 
 void judge_return_drained(struct sim *sim, struct process *process, const struct arl_output *out)
 {
     struct output_record *output = &process->output;
     if (output->needs_reset != LEDGER_NOBODY && process->conn != NULL)
-        blame_early_return(sim, process, output->needs_reset);
+        report_early_return(sim, process, output->needs_reset);
     output->needs_reset = LEDGER_NOBODY;
     if (process->silence.unanswered == 0)
         output->congested = output->in_barrier = false;
@@ -131,7 +131,7 @@ void judge_release_called(struct sim *sim, const struct task *task, arl_ns valid
     arl_ns now = process_now(task->process);
     token->cleanup.released_at = sim->now;
     token->cleanup.valid_until = valid_until;
-    if (task->want.yield_to_pollers && token->queued && now - task->granted_at >= LONG_HOLD)
+    if (task->options.yield_to_pollers && token->queued && now - task->granted_at >= LONG_HOLD)
         token->cleanup.gap_until = now + LONGEST_GAP;
 }
 
@@ -150,7 +150,7 @@ static void judge_released(struct sim *sim, const struct task *task)
     if (early && confirmed && task->process->silence.ticking)
         task->process->output.needs_reset = task->token;
     else if (early)
-        blame_early_return(sim, task->process, task->token);
+        report_early_return(sim, task->process, task->token);
     cleanup->complete |= expired;
     sim->seen[SEEN_GAP] |= confirmed && cleanup->gap_until != 0;
     sim->seen[SEEN_SLOW_LEAVE] |= slow_leave;
@@ -160,7 +160,7 @@ void judge_call_ended(struct sim *sim, const struct task *task, enum arl_cause c
 {
     struct process *process = task->process;
     uint32_t token = task->token;
-    if (process->core != &core_today || task->stage == STAGE_ENDED || cause == ARL_LOST)
+    if (process->core != &core_current || task->stage == STAGE_ENDED || cause == ARL_LOST)
         return;
     bool last_user = !task_shares_key(sim, task);
     if (task->stage == STAGE_WAITING) {
@@ -171,7 +171,7 @@ void judge_call_ended(struct sim *sim, const struct task *task, enum arl_cause c
     } else if (task->stage == STAGE_RELEASING && cause == ARL_DONE) {
         judge_released(sim, task);
     }
-    if (token == LEDGER_NOBODY || judge_believer(sim, token) != NULL) /* a local hand-off owes nothing */
+    if (token == LEDGER_NOBODY || judge_valid_holder(sim, token) != NULL) /* a local hand-off owes nothing */
         return;
     struct cleanup *cleanup = cleanup_of(sim, token);
     cleanup->unowned = true;

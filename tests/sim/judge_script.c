@@ -32,39 +32,41 @@ void judge_script_order(struct sim *sim, struct process *process, const struct a
     struct write_order *order = &process->order;
     enum arl_verb verb = command->verb;
     if (order->term_due && verb != ARL_TERM)
-        sim_blame(sim, JUDGE_WIRE, "p%d: writes %s between WAIT and TERM", process->index,
-                  judge_verb_name(verb));
+        sim_violation(sim, JUDGE_WIRE, "p%d: writes %s between WAIT and TERM", process->index,
+                      judge_verb_name(verb));
     order->term_due = verb == ARL_WAIT;
     /* The engine has had no input since that script, so this command was ready before it. A script that is
      * written again takes turns with extensions, which are RENEWs too. */
     if (verb == ARL_RELEASE || verb == ARL_LEAVE ? order->after_script
                                                  : verb == ARL_RENEW && order->after_new_script)
-        sim_blame(sim, JUDGE_WIRE, "p%d: a script has overtaken a %s", process->index, judge_verb_name(verb));
+        sim_violation(sim, JUDGE_WIRE, "p%d: a script has overtaken a %s", process->index,
+                      judge_verb_name(verb));
     if (verb != ARL_TRY)
         return;
     for (struct script *script = NULL; (script = next_open(sim, process, script)) != NULL;) {
         if (is_to_write(script) && ledger_find(sim, command->token) >= script->next_token)
-            sim_blame(sim, JUDGE_WIRE, "p%d: a later TRY has overtaken script %d", process->index,
-                      index_of(sim, script));
+            sim_violation(sim, JUDGE_WIRE, "p%d: a later TRY has overtaken script %d", process->index,
+                          index_of(sim, script));
     }
 }
 
-void judge_script_written(struct sim *sim, struct script *script, bool whole)
+void judge_script_written(struct sim *sim, struct script *script, bool with_text)
 {
     struct process *process = script->process;
     struct write_order *order = &process->order;
     int index = index_of(sim, script);
     /* Each NOSCRIPT needs a flush, or an error reply that ends the script that carried the text. */
     if (!is_to_write(script) || ++script->writes > FAULTS_MAX + SCRIPTS_MAX)
-        sim_blame(sim, JUDGE_WIRE, "p%d: writes script %d again without cause", process->index, index);
-    if (!whole && (order->taught >> script->number & 1) == 0)
-        sim_blame(sim, JUDGE_WIRE, "p%d: writes a digest before its text on this connection", process->index);
+        sim_violation(sim, JUDGE_WIRE, "p%d: writes script %d again without cause", process->index, index);
+    if (!with_text && (order->texts_written >> script->number & 1) == 0)
+        sim_violation(sim, JUDGE_WIRE, "p%d: writes a digest before its text on this connection",
+                      process->index);
     for (struct script *earlier = NULL; (earlier = next_open(sim, process, earlier)) != NULL;) {
         if (script->stage == SCRIPT_UNWRITTEN && earlier < script && is_to_write(earlier))
-            sim_blame(sim, JUDGE_WIRE, "p%d: script %d has overtaken script %d", process->index, index,
-                      index_of(sim, earlier));
+            sim_violation(sim, JUDGE_WIRE, "p%d: script %d has overtaken script %d", process->index, index,
+                          index_of(sim, earlier));
     }
-    order->taught |= 1u << script->number;
+    order->texts_written |= 1u << script->number;
     order->after_script = true;
     order->after_new_script |= script->stage == SCRIPT_UNWRITTEN;
     script->stage = SCRIPT_UNANSWERED;
@@ -73,10 +75,10 @@ void judge_script_written(struct sim *sim, struct script *script, bool whole)
 void judge_script_executed(struct sim *sim, struct script *script)
 {
     if (++script->executions > 1)
-        sim_blame(sim, JUDGE_WIRE, "script %d is executed twice", index_of(sim, script));
+        sim_violation(sim, JUDGE_WIRE, "script %d is executed twice", index_of(sim, script));
     if (script->cause == ARL_UNREACHABLE)
-        sim_blame(sim, JUDGE_BELIEF, "script %d is executed after it was reported as not executed",
-                  index_of(sim, script));
+        sim_violation(sim, JUDGE_BELIEF, "script %d is executed after it was reported as not executed",
+                      index_of(sim, script));
 }
 
 /* ---- inputs that decide the outcome ---- */
@@ -97,7 +99,7 @@ void judge_script_replied(struct script *script, enum arl_outcome outcome)
                                                    : ARL_SERVER_ERROR);
 }
 
-void judge_scripts_cut(struct sim *sim, struct process *process, bool timed_out)
+void judge_scripts_disconnected(struct sim *sim, struct process *process, bool timed_out)
 {
     process->order = (struct write_order){0};
     for (struct script *script = NULL; (script = next_open(sim, process, script)) != NULL;) {
@@ -122,13 +124,13 @@ void judge_script_event(struct sim *sim, struct script *script, enum arl_cause c
     NOTE(sim, "p%d: script %d ended, cause %d", script->process->index, index, (int)cause);
     bool unexecuted = cause == ARL_UNREACHABLE || cause == ARL_MOVED;
     if (cause == ARL_DONE ? script->executions != 1 : unexecuted && script->executions != 0)
-        sim_blame(sim, JUDGE_BELIEF, "script %d ends with cause %d after %d executions", index, (int)cause,
-                  script->executions);
+        sim_violation(sim, JUDGE_BELIEF, "script %d ends with cause %d after %d executions", index,
+                      (int)cause, script->executions);
     if (script->stage == SCRIPT_ENDED)
-        sim_blame(sim, JUDGE_BELIEF, "script %d ends a second time", index);
+        sim_violation(sim, JUDGE_BELIEF, "script %d ends a second time", index);
     else if (script->stage != SCRIPT_DECIDED || cause != script->cause)
-        sim_blame(sim, JUDGE_BELIEF, "script %d ends with cause %d, not %d", index, (int)cause,
-                  (int)script->cause);
+        sim_violation(sim, JUDGE_BELIEF, "script %d ends with cause %d, not %d", index, (int)cause,
+                      (int)script->cause);
     script->process->open_scripts -= script->stage != SCRIPT_ENDED;
     script->stage = SCRIPT_ENDED;
     script->cause = cause;
@@ -137,10 +139,10 @@ void judge_script_event(struct sim *sim, struct script *script, enum arl_cause c
 void judge_scripts_drained(struct sim *sim, struct process *process)
 {
     process->order.after_script = process->order.after_new_script = false;
-    if (process->open_scripts > 0 && !process->wanted)
-        sim_blame(sim, JUDGE_LIVENESS, "p%d: has scripts, but wants no connection", process->index);
+    if (process->open_scripts > 0 && !process->needs_connection)
+        sim_violation(sim, JUDGE_LIVENESS, "p%d: has scripts, but wants no connection", process->index);
     for (struct script *script = NULL; (script = next_open(sim, process, script)) != NULL;) {
         if (script->stage == SCRIPT_DECIDED)
-            sim_blame(sim, JUDGE_LIVENESS, "script %d gets no event", index_of(sim, script));
+            sim_violation(sim, JUDGE_LIVENESS, "script %d gets no event", index_of(sim, script));
     }
 }

@@ -6,13 +6,14 @@
 
 static bool is_judged(const struct sim *sim, const struct process *process)
 {
-    return process->core == &core_today && sim->plan.manner[process->index] != MANNER_RELAYS;
+    return process->core == &core_current && sim->plan.wait_mode[process->index] != WAIT_BY_RELAY;
 }
 
 /* How long (ns) the renewal of a holder may stay unanswered: see src/core/lease.c. */
 static arl_ns renewal_timeout(const struct sim *sim, const struct task *task)
 {
-    arl_ns period = plan_protects(&sim->plan) ? arl_ns_min(task->want.ttl, sim->plan.grace) : task->want.ttl;
+    arl_ns period =
+        plan_protects(&sim->plan) ? arl_ns_min(task->options.ttl, sim->plan.grace) : task->options.ttl;
     return arl_ns_max(period / 3, 200 * ARL_MS);
 }
 
@@ -73,7 +74,7 @@ void judge_silence_tick(struct sim *sim, struct process *process, arl_ns read_un
     silence->reply_timed_out = silence->must_time_out;
     for (int i = 0; i < sim->plan.tasks; i++) {
         const struct task *task = &process->tasks[i];
-        if (judge_belief_until(task) <= process_now(process))
+        if (judge_valid_until(task) <= process_now(process))
             continue;
         arl_ns timeout = renewal_timeout(sim, task);
         shortest = arl_ns_min(shortest, timeout);
@@ -96,10 +97,10 @@ bool judge_silence_reset(struct sim *sim, struct process *process)
         return false;
     /* A tick at the same instant has vouched for what was read, but this input may have added a holder. */
     if (!silence->ticking && silence->ticked_at != process_now(process))
-        sim_blame(sim, JUDGE_LIVENESS, "p%d: times out without a tick", process->index);
+        sim_violation(sim, JUDGE_LIVENESS, "p%d: times out without a tick", process->index);
     else if (silence->ticking && !silence->may_time_out)
-        sim_blame(sim, JUDGE_LIVENESS, "p%d: times out, but the server may have answered in time",
-                  process->index);
+        sim_violation(sim, JUDGE_LIVENESS, "p%d: times out, but the server may have answered in time",
+                      process->index);
     return true;
 }
 
@@ -124,8 +125,8 @@ static void judge_silent_for(struct sim *sim, const struct process *process, boo
             most = arl_ns_max(least, 0);
     }
     if (reported < least || reported > most)
-        sim_blame(sim, JUDGE_BELIEF, "p%d: reports a silence of %lld ns", process->index,
-                  (long long)reported);
+        sim_violation(sim, JUDGE_BELIEF, "p%d: reports a silence of %lld ns", process->index,
+                      (long long)reported);
 }
 
 void judge_silence_drained(struct sim *sim, struct process *process, const struct arl_output *out)
@@ -134,10 +135,10 @@ void judge_silence_drained(struct sim *sim, struct process *process, const struc
     if (!is_judged(sim, process))
         return;
     if (silence->must_time_out)
-        sim_blame(sim, JUDGE_LIVENESS, "p%d: keeps a silent connection", process->index);
+        sim_violation(sim, JUDGE_LIVENESS, "p%d: keeps a silent connection", process->index);
     if (silence->unanswered > 0 &&
         out->tick_at > silence->since + reply_timeout(sim, silence) + silence->unread + ARL_TIMER_SLACK)
-        sim_blame(sim, JUDGE_LIVENESS, "p%d: wants no tick at its reply timeout", process->index);
+        sim_violation(sim, JUDGE_LIVENESS, "p%d: wants no tick at its reply timeout", process->index);
     judge_silent_for(sim, process, out->to_write);
     bool busy = silence->unanswered > 0 || out->to_write;
     silence->busy_since = busy ? arl_ns_min(silence->busy_since, process_now(process)) : ARL_NEVER;

@@ -9,7 +9,7 @@
 
 static bool is_timed(const struct task *task)
 {
-    return task->process->core == &core_today && !task->want.renewed;
+    return task->process->core == &core_current && !task->options.renewed;
 }
 
 /* Time limits apply only where commands have been answered promptly since well before `since`. */
@@ -29,23 +29,23 @@ static bool was_available(const struct sim *sim, const struct task *task, arl_ns
 
 void judge_check_written(struct sim *sim, const struct server_command *command)
 {
-    const struct task *task = judge_believer(sim, command->token);
+    const struct task *task = judge_valid_holder(sim, command->token);
     /* The first check may top up a lease that the queue has granted. */
     if (task != NULL && is_timed(task) && task->topped_up && !task->extending && command->ttl > ARL_MS)
-        sim_blame(sim, JUDGE_WIRE, "a check lengthens token %u", command->token);
+        sim_violation(sim, JUDGE_WIRE, "a check lengthens token %u", command->token);
 }
 
 void judge_checked(struct sim *sim, const struct process *process, const struct message *message)
 {
-    struct task *task = judge_believer(sim, message->command.token);
+    struct task *task = judge_valid_holder(sim, message->command.token);
     if (task == NULL || message->answer.outcome != ARL_EXECUTED)
         return;
-    arl_ns ttl = message->answer.value * ARL_MS, until = judge_belief_until(task);
+    arl_ns ttl = message->answer.value * ARL_MS, until = judge_valid_until(task);
     task->topped_up |= message->command.ttl == ARL_MS;
     if (until > process_now(process) + ttl ||
         until < arl_ns_min(message->local_at + ttl / 100 * 99 - 2 * ARL_MS, task->ends_at))
-        sim_blame(sim, JUDGE_BELIEF, "p%d.%d: its lease does not follow a TTL of %lld ms", process->index,
-                  task->index, (long long)message->answer.value);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: its lease does not follow a TTL of %lld ms", process->index,
+                      task->index, (long long)message->answer.value);
 }
 
 void judge_timed_holder(struct sim *sim, const struct task *task)
@@ -53,15 +53,15 @@ void judge_timed_holder(struct sim *sim, const struct task *task)
     arl_ns since = sim->now - LOSS_REPORTED_IN;
     if (is_timed(task) && task->token != LEDGER_NOBODY && sim->server.keys[task->key].token != task->token &&
         ledger_token(&sim->ledger, task->token)->taken_at < since && is_prompt(sim, task->process, since))
-        sim_blame(sim, JUDGE_BELIEF, "the loss of token %u is not reported", task->token);
+        sim_violation(sim, JUDGE_BELIEF, "the loss of token %u is not reported", task->token);
 }
 
 void judge_timed_grant(struct sim *sim, const struct task *task)
 {
     struct token *token = ledger_token(&sim->ledger, task->token);
     if (token->granted && is_timed(task))
-        sim_blame(sim, JUDGE_BELIEF, "token %u is handed to a timed lock without asking the server",
-                  task->token);
+        sim_violation(sim, JUDGE_BELIEF, "token %u is handed to a timed lock without asking the server",
+                      task->token);
     token->granted = true;
 }
 
@@ -74,16 +74,16 @@ static void judge_limit(struct sim *sim, const struct task *task)
     token->excused = ARL_NEVER;
     if (key->token == task->token && key->expires_at > sim->now + EXTENSION_SEEN_IN && !task->extending &&
         token->changed_at < since && is_prompt(sim, task->process, task->asked_at))
-        sim_blame(sim, JUDGE_LIVENESS, "the hold of token %u ends long before its key", task->token);
+        sim_violation(sim, JUDGE_LIVENESS, "the hold of token %u ends long before its key", task->token);
 }
 
 static void judge_giving_up(struct sim *sim, const struct task *task)
 {
     arl_ns since =
-        task->want.limit == ARL_LIMIT_NONBLOCKING ? task->asked_at - 1 : sim->now - LAST_ATTEMPT_WITHIN;
-    if (sim->plan.timed == 100 && task->want.limit != ARL_LIMIT_RETRIES && was_available(sim, task, since))
-        sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: gives up, but k%d is free", task->process->index, task->index,
-                  task->key);
+        task->options.limit == ARL_LIMIT_NONBLOCKING ? task->asked_at - 1 : sim->now - LAST_ATTEMPT_WITHIN;
+    if (sim->plan.timed == 100 && task->options.limit != ARL_LIMIT_RETRIES && was_available(sim, task, since))
+        sim_violation(sim, JUDGE_LIVENESS, "p%d.%d: gives up, but k%d is free", task->process->index,
+                      task->index, task->key);
 }
 
 static void judge_addition(struct sim *sim, const struct task *task)
@@ -93,7 +93,7 @@ static void judge_addition(struct sim *sim, const struct task *task)
         task->ends_at == ARL_NEVER ? ARL_NEVER : clock_reaches(&task->process->clock, task->ends_at);
     if (sim->plan.safe &&
         sim->server.keys[task->key].expires_at < arl_ns_min(task->added_until, limit) - tolerance)
-        sim_blame(sim, JUDGE_BELIEF, "an addition to the TTL of token %u is missing", task->token);
+        sim_violation(sim, JUDGE_BELIEF, "an addition to the TTL of token %u is missing", task->token);
 }
 
 void judge_timed_event(struct sim *sim, const struct task *task, const struct arl_event *event)
@@ -109,7 +109,7 @@ void judge_timed_event(struct sim *sim, const struct task *task, const struct ar
 void judge_watchers(struct sim *sim, int key)
 {
     const struct server_key *queue = &sim->server.keys[key];
-    if (!sim->plan.outside_only || sim->plan.timed < 100 || sim->plan.mixed || sim->server.twins)
+    if (!sim->plan.outside_only || sim->plan.timed < 100 || sim->plan.mixed || sim->server.shared_queue)
         return;
     for (int i = 0; i < queue->count && i < sim->server.watchers; i++) {
         struct token *token = ledger_token(&sim->ledger, queue->entries[i].token);
@@ -118,12 +118,12 @@ void judge_watchers(struct sim *sim, int key)
         arl_ns since = arl_ns_max(token->queue.watches_since, token->executed_at);
         if (sim->now - since > DEL_SEEN_IN && sim->records[key].disturbed < since - HEARTBEAT_WITHIN &&
             is_prompt(sim, &sim->processes[token->process], since))
-            sim_blame(sim, JUDGE_LIVENESS, "token %u is a watcher of k%d, but checks it too rarely",
-                      queue->entries[i].token, key);
+            sim_violation(sim, JUDGE_LIVENESS, "token %u is a watcher of k%d, but checks it too rarely",
+                          queue->entries[i].token, key);
     }
 }
 
-static void ring_deleted(struct sim *sim, struct alarm *alarm)
+static void on_deleted(struct sim *sim, struct alarm *alarm)
 {
     int key = (int)(ALARM_OF(alarm, struct key_record, deleted) - sim->records);
     arl_ns since = sim->now - DEL_SEEN_IN;
@@ -135,7 +135,7 @@ static void ring_deleted(struct sim *sim, struct alarm *alarm)
             const struct task *task = &sim->processes[i].tasks[j];
             if (task->stage == STAGE_WAITING && task->key == key && task->asked_at < since &&
                 was_available(sim, task, since))
-                sim_blame(sim, JUDGE_LIVENESS, "p%d.%d: has not seen that k%d was deleted", i, j, key);
+                sim_violation(sim, JUDGE_LIVENESS, "p%d.%d: has not seen that k%d was deleted", i, j, key);
         }
     }
 }
@@ -164,6 +164,6 @@ void judge_deleted(struct sim *sim, int key)
     if (sim->plan.timed < 100 && sim->now < sim->records[key].unannounced_until)
         return;
     sim->seen[SEEN_DEL_IN_LONG_QUEUE] |= sim->plan.outside_only && held->count > sim->server.watchers;
-    sim->records[key].deleted.ring = ring_deleted;
+    sim->records[key].deleted.fire = on_deleted;
     agenda_set(&sim->agenda, &sim->records[key].deleted, sim->now + DEL_SEEN_IN);
 }

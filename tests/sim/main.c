@@ -12,7 +12,7 @@
 #include <string.h>
 
 #include "core.h"
-#include "crew.h"
+#include "runner.h"
 
 static int usage(void)
 {
@@ -71,7 +71,7 @@ static int read_options(struct options *options, int count, char **words)
     for (int i = 1; i < count; i++) {
         const char *word = words[i];
         if (strcmp(word, "-g") == 0)
-            options->go_on = true;
+            options->keep_going = true;
         else if (strcmp(word, "-v") == 0)
             options->trace = true;
         else if (word[0] != '-' || word[1] == '\0' || strchr("nsktcj", word[1]) == NULL || ++i == count)
@@ -91,12 +91,12 @@ int main(int count, char **words)
     if (core_releases[0] == NULL)
         puts("The comparison with earlier releases is skipped: it needs the git history.");
     for (int i = 0; i < CORE_RELEASES && core_releases[i] != NULL; i++) {
-        if (memcmp(core_today.contract, core_releases[i]->contract, sizeof(core_today.contract)) != 0) {
+        if (memcmp(core_current.contract, core_releases[i]->contract, sizeof(core_current.contract)) != 0) {
             fputs("arl.h has changed what it passes: core.c must translate for the earlier cores\n", stderr);
             return 2;
         }
     }
     if (options.trace)
         options.jobs = 1;
-    return crew_run(&options);
+    return runner_run(&options);
 }

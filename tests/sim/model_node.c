@@ -68,8 +68,8 @@ static int64_t execute(struct pair *pair, enum arl_verb verb, int replicas, arl_
                                         .ttl = ttl,
                                         .replicas = (uint32_t)replicas};
     const struct server_command same = {
-        .verb = (uint8_t)verb, .whole = true, .token = 1, .ttl = ttl, .replicas = replicas};
-    server_go_to(&pair->node.server, server_time(pair));
+        .verb = (uint8_t)verb, .with_text = true, .token = 1, .ttl = ttl, .replicas = replicas};
+    server_advance(&pair->node.server, server_time(pair));
     pair->buffer->length = 0;
     expect(resp_format(pair->buffer, &command) == 0, "the commands that they accept");
     redisAppendFormattedCommand(pair->connection, pair->buffer->data, pair->buffer->length);

@@ -7,9 +7,9 @@
 
 enum lane { LANE_COMMANDS, LANE_REPLIES, LANE_PUSHES };
 
-static void ring_command(struct sim *sim, struct alarm *alarm);
-static void let_go(struct sim *sim, struct conn *conn);
-static void ring_answer(struct sim *sim, struct alarm *alarm);
+static void on_command_arrival(struct sim *sim, struct alarm *alarm);
+static void recycle_if_unused(struct sim *sim, struct conn *conn);
+static void on_answer_arrival(struct sim *sim, struct alarm *alarm);
 
 bool net_is_positive(int verb, int64_t value)
 {
@@ -20,7 +20,7 @@ bool net_is_positive(int verb, int64_t value)
 
 /* ---- messages ---- */
 
-static struct message *take_message(struct sim *sim)
+static struct message *new_message(struct sim *sim)
 {
     struct arl_link *link = arl_list_pop(&sim->net.spare);
     struct message *message = link != NULL ? ARL_OF(link, struct message, link) : malloc(sizeof(*message));
@@ -31,7 +31,7 @@ static struct message *take_message(struct sim *sim)
     return message;
 }
 
-static void give_message(struct sim *sim, struct message *message)
+static void free_message(struct sim *sim, struct message *message)
 {
     agenda_unset(&sim->agenda, &message->alarm);
     arl_link_remove(&message->link);
@@ -42,7 +42,7 @@ static void drop_all(struct sim *sim, struct arl_link *list)
 {
     struct arl_link *link;
     while ((link = arl_list_first(list)) != NULL)
-        give_message(sim, ARL_OF(link, struct message, link));
+        free_message(sim, ARL_OF(link, struct message, link));
 }
 
 static struct arl_link *lane_of(struct conn *conn, enum lane lane)
@@ -51,7 +51,7 @@ static struct arl_link *lane_of(struct conn *conn, enum lane lane)
 }
 
 /* It is under way from now on: it arrives in order with others of its lane. */
-static void travel(struct sim *sim, struct conn *conn, struct message *message, enum lane lane)
+static void transmit(struct sim *sim, struct conn *conn, struct message *message, enum lane lane)
 {
     arl_ns delay = sim->ending && !sim->plan.short_limits ? dice_between(&sim->dice, 0, sim->plan.ttl / 100)
                                                           : plan_delay(&sim->plan, &sim->dice);
@@ -60,7 +60,7 @@ static void travel(struct sim *sim, struct conn *conn, struct message *message, 
         at = arl_ns_max(at, conn->last[lane]) + conn->process->transfer_time;
     conn->last[lane] = at;
     message->arrives_at = conn->silent ? ARL_NEVER : at;
-    message->alarm.ring = lane == LANE_COMMANDS ? ring_command : ring_answer;
+    message->alarm.fire = lane == LANE_COMMANDS ? on_command_arrival : on_answer_arrival;
     arl_list_push(lane_of(conn, lane), &message->link);
     agenda_set(&sim->agenda, &message->alarm, message->arrives_at);
     judge_delay(sim, conn, at - sim->now);
@@ -82,7 +82,7 @@ static bool key_is_busy(const struct conn *conn, int key)
 
 void net_write(struct sim *sim, struct conn *conn, const struct message *written)
 {
-    struct message *message = take_message(sim);
+    struct message *message = new_message(sim);
     *message = *written;
     message->conn = conn;
     message->sent_at = sim->now;
@@ -91,7 +91,7 @@ void net_write(struct sim *sim, struct conn *conn, const struct message *written
     if (conn->relays && key_is_busy(conn, message->command.key))
         arl_list_push(&conn->held_back, &message->link);
     else
-        travel(sim, conn, message, LANE_COMMANDS);
+        transmit(sim, conn, message, LANE_COMMANDS);
 }
 
 /* The alarm says that one more arrives: it is the first one of the lane, whatever was put off. */
@@ -108,18 +108,18 @@ static struct message *arrived(struct conn *conn, struct alarm *alarm, enum lane
 static void lose_command(struct sim *sim, struct conn *conn, struct message *message)
 {
     bool redirected = message->redirected;
-    give_message(sim, message);
+    free_message(sim, message);
     if (!conn->open)
-        let_go(sim, conn);
-    else if (conn->owner == OWNER_STANDBY)
-        (void)standby_cut(sim, conn->process);
+        recycle_if_unused(sim, conn);
+    else if (conn->owner == OWNER_WATCHDOG)
+        (void)watchdog_disconnect(sim, conn->process);
     else if (conn->owner == OWNER_RESCUE)
         (void)rescue_disconnect(sim, conn->process);
-    else if (sim->replication.hosts[conn->master].up || redirected)
-        process_cut(sim, conn->process);
+    else if (sim->replication.hosts[conn->primary].up || redirected)
+        process_disconnect(sim, conn->process);
 }
 
-static void ring_command(struct sim *sim, struct alarm *alarm)
+static void on_command_arrival(struct sim *sim, struct alarm *alarm)
 {
     struct conn *conn = ALARM_OF(alarm, struct message, alarm)->conn;
     if (sim->silent_until > sim->now) {
@@ -144,13 +144,13 @@ static void ring_command(struct sim *sim, struct alarm *alarm)
     message->answer = sim_execute(sim, conn, message);
     arl_link_remove(&message->link);
     if (!conn->open) {
-        give_message(sim, message);
-        let_go(sim, conn);
+        free_message(sim, message);
+        recycle_if_unused(sim, conn);
     } else if (conn->relays && !message->repeated && !sim->ending && dice_chance(&sim->dice, 20)) {
         message->repeated = true;
-        travel(sim, conn, message, LANE_COMMANDS);
+        transmit(sim, conn, message, LANE_COMMANDS);
     } else {
-        travel(sim, conn, message, LANE_REPLIES);
+        transmit(sim, conn, message, LANE_REPLIES);
         fault_stage(sim, conn, FAULT_EXECUTED, message->command.verb);
     }
 }
@@ -182,7 +182,7 @@ void net_wake_waits(struct sim *sim)
 static void deliver(struct sim *sim, struct conn *conn, struct message *message, bool is_push)
 {
     const struct message copy = *message;
-    give_message(sim, message);
+    free_message(sim, message);
     if (is_push) {
         process_push(sim, conn->process, copy.command.key, copy.command.token);
         return;
@@ -191,21 +191,21 @@ static void deliver(struct sim *sim, struct conn *conn, struct message *message,
         struct message *next = ARL_OF(link, struct message, link);
         if (next->command.key == copy.command.key) {
             arl_link_remove(link);
-            travel(sim, conn, next, LANE_COMMANDS);
+            transmit(sim, conn, next, LANE_COMMANDS);
             break;
         }
     }
     if (conn->owner == OWNER_LOOP)
         process_reply(sim, conn->process, &copy);
-    else if (conn->owner == OWNER_STANDBY)
-        standby_reply(sim, conn->process, &copy);
+    else if (conn->owner == OWNER_WATCHDOG)
+        watchdog_reply(sim, conn->process, &copy);
     else if (conn->owner == OWNER_RESCUE)
         rescue_reply(sim, conn->process, &copy);
     else
         poller_reply(sim, conn->poller, &copy);
 }
 
-static void ring_answer(struct sim *sim, struct alarm *alarm)
+static void on_answer_arrival(struct sim *sim, struct alarm *alarm)
 {
     struct message *message = ALARM_OF(alarm, struct message, alarm);
     struct conn *conn = message->conn;
@@ -220,20 +220,20 @@ static void ring_answer(struct sim *sim, struct alarm *alarm)
     deliver(sim, conn, first, is_push);
 }
 
-void net_push(struct sim *sim, uint64_t listener, int key, uint32_t token)
+void net_push(struct sim *sim, uint64_t channel, int key, uint32_t token)
 {
     for (struct arl_link *link = sim->net.conns.next; link != &sim->net.conns; link = link->next) {
         struct conn *conn = ARL_OF(link, struct conn, link);
-        if (conn->listener != listener || !conn->open)
+        if (conn->channel != channel || !conn->open)
             continue;
         int copies = sim->ending || !dice_chance(&sim->dice, 10) ? 1 : dice_below(&sim->dice, 3);
         for (int i = 0; i < copies; i++) {
-            struct message *message = take_message(sim);
+            struct message *message = new_message(sim);
             *message = (struct message){.conn = conn, .request = UINT32_MAX};
             message->command.key = (uint8_t)key;
             message->command.token = token;
             arl_link_init(&message->link);
-            travel(sim, conn, message, LANE_PUSHES);
+            transmit(sim, conn, message, LANE_PUSHES);
         }
         if (copies == 0)
             sim_disturb_key(sim, key);
@@ -253,23 +253,23 @@ void net_deliver_arrived(struct sim *sim, struct conn *conn)
 /* ---- from opening to the cut ---- */
 
 /* Nothing of it is left: it can be used for another. */
-static void let_go(struct sim *sim, struct conn *conn)
+static void recycle_if_unused(struct sim *sim, struct conn *conn)
 {
-    if (conn->open || !arl_link_alone(&conn->commands) || conn->heard.place != 0)
+    if (conn->open || !arl_link_alone(&conn->commands) || conn->close_noticed.place != 0)
         return;
     arl_link_remove(&conn->link);
     arl_list_push(&sim->net.closed, &conn->link);
 }
 
-static void ring_heard(struct sim *sim, struct alarm *alarm)
+static void on_close_noticed(struct sim *sim, struct alarm *alarm)
 {
-    struct conn *conn = ALARM_OF(alarm, struct conn, heard);
-    server_listen(sim_server_of(sim, conn), conn->listener, false);
-    let_go(sim, conn);
+    struct conn *conn = ALARM_OF(alarm, struct conn, close_noticed);
+    server_subscribe(sim_server_of(sim, conn), conn->channel, false);
+    recycle_if_unused(sim, conn);
 }
 
 struct conn *net_open(struct sim *sim, enum owner owner, struct process *process, struct poller *poller,
-                      uint64_t listener, bool relays)
+                      uint64_t channel, bool relays)
 {
     struct arl_link *used = arl_list_pop(&sim->net.closed);
     struct conn *conn = used != NULL ? ARL_OF(used, struct conn, link) : malloc(sizeof(*conn));
@@ -280,17 +280,17 @@ struct conn *net_open(struct sim *sim, enum owner owner, struct process *process
     *conn = (struct conn){.owner = owner,
                           .process = process,
                           .poller = poller,
-                          .listener = listener,
-                          .master = owner == OWNER_LOOP ? process->master : sim->masters,
+                          .channel = channel,
+                          .primary = owner == OWNER_LOOP ? process->primary : sim->latest_primary,
                           .relays = relays,
                           .open = true,
-                          .heard.ring = ring_heard};
+                          .close_noticed.fire = on_close_noticed};
     if (owner == OWNER_RESCUE)
-        conn->master = process->rescue.master;
+        conn->primary = process->rescue.primary;
     if (sim->plan.failover) {
-        if (owner == OWNER_STANDBY && dice_chance(&sim->dice, 70)) /* its address is as old as the loop's */
-            conn->master = process->master;
-        const struct host *host = &sim->replication.hosts[conn->master];
+        if (owner == OWNER_WATCHDOG && dice_chance(&sim->dice, 70)) /* its address is as old as the loop's */
+            conn->primary = process->primary;
+        const struct host *host = &sim->replication.hosts[conn->primary];
         conn->crashes = host->up ? host->crashes : -1;
     }
     arl_link_init(&conn->link);
@@ -299,8 +299,8 @@ struct conn *net_open(struct sim *sim, enum owner owner, struct process *process
     arl_link_init(&conn->replies);
     arl_link_init(&conn->pushes);
     arl_list_push(&sim->net.conns, &conn->link);
-    if (listener != 0)
-        server_listen(sim_server_of(sim, conn), listener, true);
+    if (channel != 0)
+        server_subscribe(sim_server_of(sim, conn), channel, true);
     return conn;
 }
 
@@ -329,7 +329,7 @@ void net_close(struct sim *sim, struct conn *conn)
         struct message *message = ARL_OF(link, struct message, link);
         next = link->next;
         if (kept-- <= 0) {
-            give_message(sim, message);
+            free_message(sim, message);
             continue;
         }
         at = dice_between(&sim->dice, at, sim->now + late);
@@ -337,17 +337,17 @@ void net_close(struct sim *sim, struct conn *conn)
         agenda_set(&sim->agenda, &message->alarm, at);
     }
     conn->closed_at = sim->now;
-    conn->landed_by = at;
-    if (conn->listener != 0)
-        agenda_set(&sim->agenda, &conn->heard,
+    conn->last_arrival_at = at;
+    if (conn->channel != 0)
+        agenda_set(&sim->agenda, &conn->close_noticed,
                    sim->now + (dice_chance(&sim->dice, 70) ? dice_between(&sim->dice, 0, 5 * ARL_MS)
                                                            : dice_between(&sim->dice, 0, 4 * sim->plan.ttl)));
     if (conn->process != NULL)
         judge_closed(sim, conn);
-    let_go(sim, conn);
+    recycle_if_unused(sim, conn);
 }
 
-void net_fall_silent(struct sim *sim, struct conn *conn)
+void net_make_unresponsive(struct sim *sim, struct conn *conn)
 {
     struct arl_link *lists[] = {&conn->commands, &conn->replies, &conn->pushes};
     conn->silent = true;

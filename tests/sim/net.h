@@ -16,7 +16,7 @@ struct poller;
 struct process;
 struct script;
 
-enum owner { OWNER_LOOP, OWNER_STANDBY, OWNER_RESCUE, OWNER_POLLER };
+enum owner { OWNER_LOOP, OWNER_WATCHDOG, OWNER_RESCUE, OWNER_POLLER };
 
 struct message {
     struct alarm alarm;
@@ -38,8 +38,8 @@ struct conn {
     enum owner owner;
     struct process *process; /* NULL for a poller's */
     struct poller *poller;
-    uint64_t listener; /* its channel; 0: none */
-    int master;        /* of how many masters it leads to this one; in a failover schedule, the host */
+    uint64_t channel;  /* its channel; 0: none */
+    int primary;       /* of how many masters it leads to this one; in a failover schedule, the host */
     int crashes;       /* of that host, when the connection was made */
     int64_t written;   /* the replication offset of its last write */
     arl_ns wait_until; /* ns: the timeout of the WAIT that blocks it; 0: none does */
@@ -47,11 +47,11 @@ struct conn {
     bool silent;       /* nothing arrives any more, and nobody says so */
     bool relays;
     struct arl_link held_back, commands, replies,
-        pushes;         /* messages; the first: a relay's, behind others of their key */
-    arl_ns last[3];     /* ns: when the last one of each of the latter arrives */
-    struct alarm heard; /* the server learns that it is closed */
-    arl_ns closed_at;   /* ns */
-    arl_ns landed_by;   /* ns, once closed: when the last of its commands arrives */
+        pushes;                 /* messages; the first: a relay's, behind others of their key */
+    arl_ns last[3];             /* ns: when the last one of each of the latter arrives */
+    struct alarm close_noticed; /* the server learns that it is closed */
+    arl_ns closed_at;           /* ns */
+    arl_ns last_arrival_at;     /* ns, once closed: when the last of its commands arrives */
 };
 
 struct net {
@@ -73,12 +73,12 @@ void net_start(struct sim *sim);
 void net_free(struct net *net);
 
 struct conn *net_open(struct sim *sim, enum owner owner, struct process *process, struct poller *poller,
-                      uint64_t listener, bool relays);
+                      uint64_t channel, bool relays);
 
 /* Its owner gives it up, or it is cut. */
 void net_close(struct sim *sim, struct conn *conn);
 
-void net_fall_silent(struct sim *sim, struct conn *conn);
+void net_make_unresponsive(struct sim *sim, struct conn *conn);
 
 /* Adds `delay` (ns) to the replies that are in flight. */
 void net_delay_replies(struct sim *sim, struct conn *conn, arl_ns delay);
@@ -87,7 +87,7 @@ void net_delay_replies(struct sim *sim, struct conn *conn, arl_ns delay);
 void net_write(struct sim *sim, struct conn *conn, const struct message *message);
 
 /* The server publishes: token 0 is "- K". */
-void net_push(struct sim *sim, uint64_t listener, int key, uint32_t token);
+void net_push(struct sim *sim, uint64_t channel, int key, uint32_t token);
 
 /* The server does not wait any longer: what has arrived is executed now. */
 void net_wake_server(struct sim *sim);

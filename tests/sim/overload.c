@@ -105,7 +105,7 @@ static void take_event(struct rig *rig, const struct arl_event *event)
     struct job *job = event->owner;
     arl_ns now = rig->sim->now;
     if (event->kind == ARL_EVENT_RESET) {
-        sim_blame(rig->sim, JUDGE_LIVENESS, "overload: a connection that delivers replies is reset");
+        sim_violation(rig->sim, JUDGE_LIVENESS, "overload: a connection that delivers replies is reset");
     } else if (event->kind == ARL_EVENT_GRANTED) {
         if (arl_confirm(rig->engine, job->handle, now) && !job->keeps)
             (void)arl_release(rig->engine, job->handle, now);
@@ -161,17 +161,17 @@ static void start_jobs(struct rig *rig, int count, arl_ns ttl, bool keeps)
                                             ARL_LIMIT_NONBLOCKING};
     char key[KEY_BYTES + 1];
     for (int i = 0; i < count; i++) {
-        const struct arl_acquire_options want = {.key = key,
-                                                 .key_length = KEY_BYTES,
-                                                 .ttl = ttl,
-                                                 .renewed = true,
-                                                 .limit = limits[i % 4],
-                                                 .wait_timeout = ARL_SECOND / 2,
-                                                 .attempts = 1};
+        const struct arl_acquire_options options = {.key = key,
+                                                    .key_length = KEY_BYTES,
+                                                    .ttl = ttl,
+                                                    .renewed = true,
+                                                    .limit = limits[i % 4],
+                                                    .wait_timeout = ARL_SECOND / 2,
+                                                    .attempts = 1};
         struct job *job = &rig->jobs[rig->started];
         snprintf(key, sizeof(key), "%-*d", KEY_BYTES, rig->started++);
         job->keeps = keeps;
-        (void)arl_acquire(rig->engine, &want, job, rig->sim->now, &job->handle);
+        (void)arl_acquire(rig->engine, &options, job, rig->sim->now, &job->handle);
     }
 }
 
@@ -186,7 +186,7 @@ static void release_all(struct rig *rig)
 static void expect_at_most(struct rig *rig, enum judge judge, int found, int most, const char *what)
 {
     if (found > most)
-        sim_blame(rig->sim, judge, "overload: %d %s, but at most %d are expected", found, what, most);
+        sim_violation(rig->sim, judge, "overload: %d %s, but at most %d are expected", found, what, most);
 }
 
 /* ---- the scenarios ---- */
@@ -313,13 +313,13 @@ static void failing_proxy(struct rig *rig)
 
 /* ---- a run ---- */
 
-static void *take_memory(void *ctx, size_t size)
+static void *allocate_memory(void *ctx, size_t size)
 {
     (void)ctx;
     return malloc(size);
 }
 
-static void give_memory(void *ctx, void *memory)
+static void free_memory(void *ctx, void *memory)
 {
     (void)ctx;
     free(memory);
@@ -337,8 +337,8 @@ void overload_run(struct sim *sim)
     static void (*const scenarios[])(struct rig *) = {
         slow_link,    extensions_on_a_slow_link, scripts_on_a_slow_link, long_link, rate_limiter, busy_server,
         failing_proxy};
-    const struct arl_settings settings = {.alloc = take_memory,
-                                          .release = give_memory,
+    const struct arl_settings settings = {.alloc = allocate_memory,
+                                          .release = free_memory,
                                           .random_bytes = draw,
                                           .ctx = &sim->dice,
                                           .seed = sim->seed,

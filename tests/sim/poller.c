@@ -20,7 +20,7 @@ static void send(struct sim *sim, struct poller *poller, uint8_t verb)
     message.command = (struct server_command){.verb = verb,
                                               .key = (uint8_t)poller->key,
                                               .token = poller->token,
-                                              .whole = true,
+                                              .with_text = true,
                                               .ttl = verb == ARL_RELEASE ? 0 : poller->ttl};
     net_write(sim, poller->conn, &message);
 }
@@ -45,7 +45,7 @@ static void sleep_after_try(struct sim *sim, struct poller *poller)
                sim->now + mean * steps + dice_between(&sim->dice, plan->sleep_low, plan->sleep_high));
 }
 
-static void ring_next(struct sim *sim, struct alarm *alarm)
+static void on_next(struct sim *sim, struct alarm *alarm)
 {
     struct poller *poller = ALARM_OF(alarm, struct poller, next);
     switch (poller->state) {
@@ -77,7 +77,7 @@ static void plan_renewal(struct sim *sim, struct poller *poller)
     agenda_set(&sim->agenda, &poller->renew, sim->now + poller->ttl / 1000 * 667);
 }
 
-static void ring_renew(struct sim *sim, struct alarm *alarm)
+static void on_renew(struct sim *sim, struct alarm *alarm)
 {
     struct poller *poller = ALARM_OF(alarm, struct poller, renew);
     send(sim, poller, SERVER_EXPIRE);
@@ -112,7 +112,7 @@ void poller_reply(struct sim *sim, struct poller *poller, const struct message *
     }
 }
 
-void poller_cut(struct sim *sim, struct poller *poller)
+void poller_disconnect(struct sim *sim, struct poller *poller)
 {
     if (poller->conn == NULL)
         return;
@@ -126,7 +126,7 @@ void poller_start(struct sim *sim, struct poller *poller, int index)
 {
     memset(poller, 0, sizeof(*poller));
     poller->index = index;
-    poller->next.ring = ring_next;
-    poller->renew.ring = ring_renew;
+    poller->next.fire = on_next;
+    poller->renew.fire = on_renew;
     think(sim, poller);
 }

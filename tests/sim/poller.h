@@ -28,6 +28,6 @@ void poller_start(struct sim *sim, struct poller *poller, int index);
 void poller_reply(struct sim *sim, struct poller *poller, const struct message *message);
 
 /* Its connection is cut: it gives up what it is doing. */
-void poller_cut(struct sim *sim, struct poller *poller);
+void poller_disconnect(struct sim *sim, struct poller *poller);
 
 #endif

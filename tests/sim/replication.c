@@ -10,7 +10,7 @@ uint32_t replication_new_id(struct sim *sim)
 /* From when on (ns) the host and its primary reach each other. */
 static arl_ns reachable_at(const struct sim *sim, const struct host *host)
 {
-    arl_ns own = host->cut_off_until, other = host->follows->cut_off_until;
+    arl_ns own = host->partitioned_until, other = host->follows->partitioned_until;
     return own > sim->now && other > sim->now ? sim->now : arl_ns_max(own, other);
 }
 
@@ -54,7 +54,7 @@ static void connect_to_primary(struct sim *sim, struct host *host)
     NOTE(sim, "s%d: connects to s%d%s", host->index, host->follows->index,
          twice ? ", which lists it twice" : "");
     host->slot = host->index + (twice ? NODES_MAX : 0);
-    server_go_to(&primary->server, sim->now);
+    server_advance(&primary->server, sim->now);
     node_attach(primary, host->slot, replication_new_id(sim));
     /* A partial resynchronization is online at once. */
     primary->listed[host->slot].online = host->node.is.id == primary->is.id;
@@ -73,7 +73,7 @@ static void receive_heartbeats(struct sim *sim, struct host *primary)
     }
 }
 
-static void ring_transfer(struct sim *sim, struct alarm *alarm)
+static void on_transfer(struct sim *sim, struct alarm *alarm)
 {
     struct host *host = ALARM_OF(alarm, struct host, transfer);
     if (!can_replicate(host))
@@ -118,13 +118,13 @@ void replication_drop_replicas(struct sim *sim, const struct host *host)
 
 bool replication_is_dead(const struct sim *sim, const struct conn *conn)
 {
-    const struct host *host = &sim->replication.hosts[conn->master];
+    const struct host *host = &sim->replication.hosts[conn->primary];
     return !host->up || host->crashes != conn->crashes;
 }
 
 bool replication_blocks(struct sim *sim, struct conn *conn, const struct server_command *command)
 {
-    const struct node *node = &sim->replication.hosts[conn->master].node;
+    const struct node *node = &sim->replication.hosts[conn->primary].node;
     if (command->verb != ARL_WAIT)
         return false;
     if (conn->wait_until == 0)
@@ -135,15 +135,15 @@ bool replication_blocks(struct sim *sim, struct conn *conn, const struct server_
 
 struct server_answer replication_execute(struct sim *sim, struct conn *conn, const struct message *message)
 {
-    struct host *host = &sim->replication.hosts[conn->master];
+    struct host *host = &sim->replication.hosts[conn->primary];
     int64_t elsewhere = 0;
     /* A redirected command takes another connection, to any server that considers itself a primary. */
     for (int i = 0; message->redirected && i < sim->plan.nodes; i++) {
         struct host *other = &sim->replication.hosts[i];
-        if (other->up && other->node.is_primary && i != conn->master)
+        if (other->up && other->node.is_primary && i != conn->primary)
             host = other;
     }
-    server_go_to(&host->node.server, sim->now);
+    server_advance(&host->node.server, sim->now);
     receive_heartbeats(sim, host);
     if (message->command.verb == ARL_TERM)
         coverage_term(sim, &host->node);
@@ -170,9 +170,9 @@ void replication_start(struct sim *sim, const struct server_hooks *hooks)
         host->index = i;
         host->up = true;
         host->crashes = 0;
-        host->cut_off_until = 0;
+        host->partitioned_until = 0;
         host->lag = plan_lag(&sim->plan, &sim->dice);
-        host->transfer = (struct alarm){.ring = ring_transfer};
+        host->transfer = (struct alarm){.fire = on_transfer};
         host->stream = STREAM_DISCONNECTED;
         host->follows = i > 0 ? replication->primary : NULL;
         if (i > 0) {

@@ -18,14 +18,14 @@ struct host {
     int index;
     struct node node;
     bool up;
-    int crashes;            /* a connection made before the latest one is dead */
-    arl_ns cut_off_until;   /* ns: until then it reaches only hosts that are cut off too */
-    struct dataset disk;    /* its latest snapshot */
-    struct alarm boot;      /* it starts again */
-    struct alarm repoint;   /* it is told to follow the current primary */
-    struct alarm backup;    /* the backup that is attached to it ends */
-    struct alarm fail_back; /* it is promoted again after a switchover */
-    bool was_replaced;      /* as the primary; its configuration may still say that it is one */
+    int crashes;              /* a connection made before the latest one is dead */
+    arl_ns partitioned_until; /* ns: until then it reaches only hosts that are cut off too */
+    struct dataset disk;      /* its latest snapshot */
+    struct alarm boot;        /* it starts again */
+    struct alarm repoint;     /* it is told to follow the current primary */
+    struct alarm backup;      /* the backup that is attached to it ends */
+    struct alarm fail_back;   /* it is promoted again after a switchover */
+    bool was_replaced;        /* as the primary; its configuration may still say that it is one */
     bool has_strayed; /* it has followed a restarted former primary since it last followed the current one */
     struct host *follows; /* NULL: it is a primary */
     arl_ns lag;           /* ns: the longest time that a batch takes to arrive here */

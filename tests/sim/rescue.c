@@ -39,12 +39,13 @@ static void begin_attempt(struct sim *sim, struct process *process)
     rescue->reply_timeout = REPLY_TIMEOUT;
     rescue->unanswered = rescue->positive_count = 0;
     rescue->barrier = (struct arl_barrier_replies){.term_ms = NO_VALUE};
-    arl_ns longest = process->slow_until > sim->now ? sim->plan.dial_timeout : sim->plan.dial;
+    arl_ns longest =
+        process->slow_connect_until > sim->now ? sim->plan.connect_timeout : sim->plan.connect_time;
     agenda_set(&sim->agenda, &rescue->connect, sim->now + dice_between(&sim->dice, 0, longest));
     restart_timeout(sim, rescue);
 }
 
-static void ring_check(struct sim *sim, struct alarm *alarm)
+static void on_check(struct sim *sim, struct alarm *alarm)
 {
     struct process *process = ALARM_OF(alarm, struct process, rescue.check);
     if (process_defers(sim, process, alarm, OWNER_RESCUE))
@@ -78,7 +79,7 @@ static void discard_attempt(struct sim *sim, struct rescue *rescue)
 static void deliver(struct sim *sim, struct process *process, const struct message *message)
 {
     uint8_t id[ARL_TOKEN_SIZE];
-    const struct arl_command command = standby_command_of(sim, message, id);
+    const struct arl_command command = watchdog_command_of(sim, message, id);
     bool counted = arl_renewed(process->engine, &command, ARL_EXECUTED, message->answer.value,
                                &process->rescue.barrier, process_now(process));
     sim->seen[SEEN_RESCUE] |= counted && process->gil_until > sim->now;
@@ -97,11 +98,11 @@ static void end_attempt(struct sim *sim, struct process *process)
         deliver(sim, process, &rescue->positive[i]);
     discard_attempt(sim, rescue);
     judge_settled(sim, process);
-    standby_arm(sim, process);
+    watchdog_arm(sim, process);
     schedule_check(sim, process);
 }
 
-static void ring_timeout(struct sim *sim, struct alarm *alarm)
+static void on_timeout(struct sim *sim, struct alarm *alarm)
 {
     struct process *process = ALARM_OF(alarm, struct process, rescue.timeout);
     process->rescue.failed = true;
@@ -122,7 +123,7 @@ static void send_renewal(void *ctx, const struct arl_command *command, void *own
 {
     struct process *process = ctx;
     struct sim *sim = process->sim;
-    const struct message message = standby_message_of(sim, command);
+    const struct message message = watchdog_message_of(sim, command);
     NOTE(sim, "p%d: its rescue thread renews k%d token %u", process->index, message.command.key,
          message.command.token);
     judge_rescue_written(sim, owner, &message.command);
@@ -133,7 +134,7 @@ static void send_barrier(struct sim *sim, struct process *process)
 {
     arl_ns wait = arl_ns_max(arl_replica_timeout(process->engine), MIN_WAIT_TIMEOUT);
     struct message message = {
-        .command = {.verb = ARL_WAIT, .whole = true, .ttl = wait, .replicas = sim->plan.replicas}};
+        .command = {.verb = ARL_WAIT, .with_text = true, .ttl = wait, .replicas = sim->plan.replicas}};
     if (sim->plan.replicas > 0) {
         send_message(sim, &process->rescue, &message);
         process->rescue.reply_timeout += wait;
@@ -142,13 +143,13 @@ static void send_barrier(struct sim *sim, struct process *process)
     send_message(sim, &process->rescue, &message);
 }
 
-static void ring_connect(struct sim *sim, struct alarm *alarm)
+static void on_connect(struct sim *sim, struct alarm *alarm)
 {
     struct process *process = ALARM_OF(alarm, struct process, rescue.connect);
     struct rescue *rescue = &process->rescue;
     if (process_defers(sim, process, alarm, OWNER_RESCUE))
         return;
-    if (process->no_dial_until > sim->now || process->mute_until > sim->now) {
+    if (process->unreachable_until > sim->now || process->drops_connections_until > sim->now) {
         rescue->failed = true;
     } else {
         rescue->conn = net_open(sim, OWNER_RESCUE, process, NULL, 0, false);
@@ -198,10 +199,10 @@ void rescue_allow(struct sim *sim, struct process *process)
 {
     struct rescue *rescue = &process->rescue;
     struct arl_status status;
-    if (process->core != &core_today || process->conn->relays || !sim->plan.rescues)
+    if (process->core != &core_current || process->conn->relays || !sim->plan.rescues)
         return;
     rescue->allowed = true;
-    rescue->master = process->conn->master;
+    rescue->primary = process->conn->primary;
     rescue->check_at = ARL_NEVER;
     rescue->hindered_until = sim->now;
     arl_get_status(process->engine, &status);
@@ -219,12 +220,12 @@ void rescue_forbid(struct sim *sim, struct process *process)
 void rescue_notify(struct sim *sim, const struct task *task)
 {
     arl_ns now = process_now(task->process);
-    if (task->want.renewed || plan_protects(&sim->plan))
-        check_by(sim, task->process, now + (judge_belief_until(task) - now) / 2);
+    if (task->options.renewed || plan_protects(&sim->plan))
+        check_by(sim, task->process, now + (judge_valid_until(task) - now) / 2);
 }
 
 void rescue_start(struct process *process)
 {
     process->rescue =
-        (struct rescue){.check.ring = ring_check, .connect.ring = ring_connect, .timeout.ring = ring_timeout};
+        (struct rescue){.check.fire = on_check, .connect.fire = on_connect, .timeout.fire = on_timeout};
 }

@@ -8,7 +8,7 @@ struct task;
 
 struct rescue {
     bool allowed;    /* the session has had a lock connection */
-    int master;      /* the server of the latest one */
+    int primary;     /* the server of the latest one */
     arl_ns check_at; /* ns, local, or ARL_NEVER; in the past during an attempt */
     struct alarm check, connect, timeout;
     arl_ns hindered_until; /* ns, true: the end of the latest failed attempt or period without coverage */

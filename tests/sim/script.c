@@ -25,7 +25,7 @@ static void submit(struct sim *sim, struct process *process)
     process->open_scripts++;
 }
 
-static void ring_submit(struct sim *sim, struct alarm *alarm)
+static void on_submit(struct sim *sim, struct alarm *alarm)
 {
     struct process *process = ALARM_OF(alarm, struct process, submit);
     if (sim->ending || process_defers(sim, process, alarm, OWNER_LOOP))
@@ -40,10 +40,10 @@ static void ring_submit(struct sim *sim, struct alarm *alarm)
 void script_start(struct sim *sim, struct process *process)
 {
     process->open_scripts = 0;
-    process->submit.ring = ring_submit;
+    process->submit.fire = on_submit;
     /* Earlier releases have no arl_submit, and the Python layer sends no script through a relay. */
-    process->submits = sim->plan.script_interval > 0 && process->core == &core_today &&
-                       sim->plan.manner[process->index] != MANNER_RELAYS;
+    process->submits = sim->plan.script_interval > 0 && process->core == &core_current &&
+                       sim->plan.wait_mode[process->index] != WAIT_BY_RELAY;
     if (process->submits)
         agenda_set(&sim->agenda, &process->submit,
                    sim->now + dice_between(&sim->dice, 0, sim->plan.script_interval));
@@ -67,13 +67,13 @@ void script_write(struct sim *sim, struct process *process, const struct arl_com
 {
     struct script *script = find(sim, process, command->script);
     if (script == NULL) {
-        sim_blame(sim, JUDGE_WIRE, "p%d: writes a script that was not submitted", process->index);
+        sim_violation(sim, JUDGE_WIRE, "p%d: writes a script that was not submitted", process->index);
         return;
     }
     const struct message message = {
         .request = command->request,
         .script = script,
-        .command = {.verb = ARL_SCRIPT, .whole = command->with_text, .script = script->number}};
+        .command = {.verb = ARL_SCRIPT, .with_text = command->with_text, .script = script->number}};
     NOTE(sim, "p%d: writes script %d%s", process->index, (int)(script - sim->scripts.all),
          command->with_text ? " whole" : "");
     judge_script_written(sim, script, command->with_text);

@@ -31,13 +31,13 @@ struct sim {
     struct dice dice;
     struct plan plan;
     struct server server;
-    struct server former; /* the master before it, which some processes take for the master still */
-    bool former_refuses;  /* it has no replica, and min-replicas-to-write is set */
-    int masters; /* how many there were before this one; in a failover schedule, the primary's index */
+    struct server old_primary; /* the master before it, which some processes take for the master still */
+    bool old_primary_rejects;  /* it has no replica, and min-replicas-to-write is set */
+    int latest_primary; /* how many there were before this one; in a failover schedule, the primary's index */
     struct alarm expiry;      /* the next key of the server's ends */
     arl_ns silent_until;      /* ns: until then the server executes nothing; its clock goes on */
     arl_ns refuses_until;     /* ns: until then it answers everything with .. */
-    arl_ns refused_until;     /* ns: until then somebody may still pause for that */
+    arl_ns backoff_until;     /* ns: until then somebody may still pause for that */
     enum arl_outcome refusal; /* .. this error */
     int rate_limit;           /* .. except so many commands in each second, .. */
     int admitted;             /* .. of which so many came .. */
@@ -58,17 +58,17 @@ struct sim {
     struct alarm bound; /* by then all must be over */
     bool ending;        /* the former has rung */
     bool tracing;
-    unsigned judges;     /* who judges: bits of enum judge; the others are not heard */
-    enum judge guilty;   /* who found something; JUDGE_NONE */
-    bool stopped;        /* it cannot go on, whoever judges */
-    int acquisitions;    /* leases that a task of ours got */
-    int queued;          /* leases that the server's queue gave */
-    int faults_happened; /* that found something to disturb */
-    int stalls;          /* loops that were blocked */
-    int late_ticks;      /* after a loop was blocked twice */
-    int kept;            /* renewals of the standbys' */
-    uint64_t sets;       /* of new tokens so far: the register's numbers */
-    long steps;          /* alarms that rang */
+    unsigned judges;         /* who judges: bits of enum judge; the others are not heard */
+    enum judge failed_judge; /* who found something; JUDGE_NONE */
+    bool stopped;            /* it cannot go on, whoever judges */
+    int acquisitions;        /* leases that a task of ours got */
+    int queued;              /* leases that the server's queue gave */
+    int faults_happened;     /* that found something to disturb */
+    int stalls;              /* loops that were blocked */
+    int late_ticks;          /* after a loop was blocked twice */
+    int watchdog_renewals;   /* renewals of the standbys' */
+    uint64_t sets;           /* of new tokens so far: the register's numbers */
+    long steps;              /* alarms that rang */
 };
 
 /* Runs the schedule of a seed. 0, or 1 where a judge found something (sim->guilty, and it was printed).
@@ -87,7 +87,8 @@ struct server *sim_primary(struct sim *sim);
 /* The server that a connection leads to; what arrives late for a still older master comes to the former one. / It
  * executes a command. */
 struct server *sim_server_of(struct sim *sim, const struct conn *conn);
-struct server_answer sim_ask(struct sim *sim, struct server *server, const struct server_command *command);
+struct server_answer sim_execute_on(struct sim *sim, struct server *server,
+                                    const struct server_command *command);
 
 /* The same, or an error comes instead. */
 struct server_answer sim_execute(struct sim *sim, struct conn *conn, const struct message *message);
@@ -99,7 +100,7 @@ void sim_arm_expiry(struct sim *sim);
 void sim_disturb_key(struct sim *sim, int key);
 
 /* A judge found something: the first one that is heard is printed and ends the schedule. */
-void sim_blame(struct sim *sim, enum judge judge, const char *format, ...)
+void sim_violation(struct sim *sim, enum judge judge, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
 /* The schedule would never end: the judge of liveness found that, and nobody goes on. */

@@ -51,17 +51,17 @@ struct task {
     bool topped_up;             /* its lease needs no top-up after the grant */
     arl_ns added_until; /* ns, true: K's expiry after the unanswered arl_extend_by calls; 0: there are none */
     struct alarm next;  /* the task runs */
-    struct alarm cancel; /* somebody cancels it */
-    arl_ns hold_until;   /* ns, true */
-    arl_ns asked_at;     /* ns, true: when it began to wait for the lock, or for its release */
-    uint32_t token;      /* number in the ledger of the lease that it was granted */
-    uint32_t kept;       /* likewise: the standby has to keep it through this stall (judge_kept) */
-    arl_ns kept_until;   /* ns, local: .. but no longer than this */
-    arl_ns granted_at;   /* ns, local: of its last grant */
-    arl_ns at_most;      /* ns: how long it may hold; ARL_NEVER: no limit */
-    arl_ns ends_at;      /* ns, local: its time limit; ARL_NEVER: none is running */
-    bool reaches_limit;  /* its lease lasts until ends_at */
-    struct arl_acquire_options want;
+    struct alarm cancel;    /* somebody cancels it */
+    arl_ns hold_until;      /* ns, true */
+    arl_ns asked_at;        /* ns, true: when it began to wait for the lock, or for its release */
+    uint32_t token;         /* number in the ledger of the lease that it was granted */
+    uint32_t token_to_keep; /* likewise: the standby has to keep it through this stall (judge_kept) */
+    arl_ns kept_until;      /* ns, local: .. but no longer than this */
+    arl_ns granted_at;      /* ns, local: of its last grant */
+    arl_ns at_most;         /* ns: how long it may hold; ARL_NEVER: no limit */
+    arl_ns ends_at;         /* ns, local: its time limit; ARL_NEVER: none is running */
+    bool reaches_limit;     /* its lease lasts until ends_at */
+    struct arl_acquire_options options;
     struct wait_record wait;
     struct rescue_record rescue;
 };
@@ -72,7 +72,7 @@ void task_start(struct sim *sim, struct process *process, struct task *task, int
 void task_forget(struct sim *sim, struct task *task);
 
 /* Faults have stopped: the hold at hand is not to last much longer. */
-void task_hurry(struct sim *sim, struct task *task);
+void task_shorten_hold(struct sim *sim, struct task *task);
 
 /* An event of its handle. */
 void task_event(struct sim *sim, struct task *task, const struct arl_event *event);

@@ -1,4 +1,4 @@
-#include "crew.h"
+#include "runner.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -10,7 +10,7 @@
 /* So many seeds are taken at a time. */
 #define BLOCK 32
 
-double crew_seconds(void)
+double runner_seconds(void)
 {
     struct timespec now;
     timespec_get(&now, TIME_UTC);
@@ -37,9 +37,9 @@ static void count_failover(const struct sim *sim, struct totals *totals)
 static void run_seed(struct sim *sim, const struct options *options, struct totals *totals, uint64_t seed)
 {
     if (sim_run(sim, seed, kind_of(options, seed), (seed >> 2) % 2 == 0) != 0) {
-        totals->found[sim->guilty]++;
+        totals->found[sim->failed_judge]++;
         fflush(stdout);
-        if (!options->go_on)
+        if (!options->keep_going)
             totals->stop = true;
     }
     totals->schedules++;
@@ -47,7 +47,7 @@ static void run_seed(struct sim *sim, const struct options *options, struct tota
     totals->acquisitions += sim->acquisitions;
     totals->faults += sim->faults_happened;
     totals->stalls += sim->stalls;
-    totals->kept += sim->kept;
+    totals->watchdog_renewals += sim->watchdog_renewals;
     totals->queued += sim->queued;
     totals->scripts += sim->scripts.count;
     totals->late_ticks += sim->late_ticks;
@@ -60,13 +60,13 @@ static void run_seed(struct sim *sim, const struct options *options, struct tota
 /* Takes seeds, a block at a time, until there are enough. What is taken is run, so that no seed is left out. */
 static void work(const struct options *options, struct totals *totals)
 {
-    double until = crew_seconds() + options->seconds;
+    double until = runner_seconds() + options->seconds;
     struct sim *sim = calloc(1, sizeof(*sim));
     if (sim == NULL)
         exit(2);
     sim->tracing = options->trace;
     sim->judges = options->judges;
-    while (totals->counted < options->count && crew_seconds() < until && !totals->stop) {
+    while (totals->counted < options->count && runner_seconds() < until && !totals->stop) {
         int block = options->count < BLOCK ? 1 : BLOCK;
         uint64_t seed = atomic_fetch_add(&totals->next, (unsigned)block);
         for (int i = 0; i < block && !totals->stop; i++)
@@ -98,7 +98,7 @@ static void print_totals(const struct options *options, struct totals *totals, d
            totals->counted, seconds, (double)totals->counted * 60 / seconds);
     printf("%ld acquisitions, %ld leases by the server's queue, %ld faults, %ld of them blocked loops; "
            "%ld renewals by standbys, %ld scripts, %ld late ticks\n",
-           totals->acquisitions, totals->queued, totals->faults, totals->stalls, totals->kept,
+           totals->acquisitions, totals->queued, totals->faults, totals->stalls, totals->watchdog_renewals,
            totals->scripts, totals->late_ticks);
     if (!options->trace)
         print_coverage(totals, "schedules in which:", 0, SEEN_FIRST_FAILOVER);
@@ -140,16 +140,16 @@ static int run_all(const struct options *options, struct totals *totals)
     return wait_for_all(options->jobs);
 }
 
-int crew_run(const struct options *options)
+int runner_run(const struct options *options)
 {
-    double started = crew_seconds();
+    double started = runner_seconds();
     struct totals *totals =
         mmap(NULL, sizeof(*totals), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (totals == MAP_FAILED)
         return 2;
     totals->next = options->first;
     int code = run_all(options, totals);
-    print_totals(options, totals, crew_seconds() - started);
+    print_totals(options, totals, runner_seconds() - started);
     for (int judge = JUDGE_NONE + 1; code == 0 && judge < JUDGES; judge++)
         code = totals->found[judge] > 0;
     munmap(totals, sizeof(*totals));

@@ -1,6 +1,6 @@
 /* crew.h - many schedules at once: a process for each core, which share one row of seeds and one tally. */
-#ifndef SIM_CREW_H
-#define SIM_CREW_H
+#ifndef SIM_RUNNER_H
+#define SIM_RUNNER_H
 
 #include <stdatomic.h>
 
@@ -13,23 +13,24 @@ struct options {
     int jobs;
     unsigned judges; /* who judges: bits of enum judge */
     unsigned kinds;  /* bits of enum kind */
-    bool go_on;
+    bool keep_going;
     bool trace;
 };
 
 struct totals {
     atomic_ullong next; /* the first seed that nobody has taken */
-    atomic_long schedules, counted, acquisitions, faults, stalls, kept, queued, scripts, late_ticks;
+    atomic_long schedules, counted, acquisitions, faults, stalls, watchdog_renewals, queued, scripts,
+        late_ticks;
     atomic_long failovers[CONTROLS], overlaps[CONTROLS]; /* schedules */
     atomic_long seen[SEEN_KINDS];                        /* schedules */
     atomic_long found[JUDGES];
     atomic_bool stop;
 };
 
-double crew_seconds(void);
+double runner_seconds(void);
 
 /* Runs what the options ask for and prints the totals. Exit code: 0, 1 where a judge found something, 2 where
  * it could not be run. */
-int crew_run(const struct options *options);
+int runner_run(const struct options *options);
 
 #endif
