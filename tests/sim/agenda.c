@@ -14,7 +14,7 @@ static void place(struct agenda *agenda, uint32_t index, const struct agenda_ent
     entry->alarm->place = index + 1;
 }
 
-/* Puts the entry where it belongs, from a free place at `index`. */
+/* Moves the entry to its position in the heap, starting from the free slot at `index`. */
 static void sift(struct agenda *agenda, uint32_t index, const struct agenda_entry entry)
 {
     struct agenda_entry *heap = agenda->heap;
@@ -39,7 +39,7 @@ static void make_room(struct agenda *agenda)
     uint32_t capacity = agenda->capacity == 0 ? 256 : 2 * agenda->capacity;
     struct agenda_entry *heap = realloc(agenda->heap, capacity * sizeof(*heap));
     if (heap == NULL) {
-        fprintf(stderr, "no memory\n");
+        fprintf(stderr, "out of memory\n");
         exit(2);
     }
     agenda->heap = heap;

@@ -1,4 +1,5 @@
-/* agenda.h - what is to happen, in the order of time; at the same time in the order in which it was set. */
+/* agenda.h - the queue of future events. Alarms fire in the order of their times, and alarms with equal
+ * times fire in the order in which they were set. */
 #ifndef SIM_AGENDA_H
 #define SIM_AGENDA_H
 
@@ -8,17 +9,17 @@
 
 struct sim;
 
-/* Part of the struct that it concerns. */
+/* An alarm is embedded in the struct that it concerns. */
 struct alarm {
-    arl_ns at;      /* ns of true time; valid while set */
-    uint32_t place; /* 1 + index in the heap; 0: not set */
+    arl_ns at;      /* When the alarm fires. This is valid while it is set. */
+    uint32_t place; /* Its index in the heap plus 1, or 0 if it is not set. */
     void (*fire)(struct sim *sim, struct alarm *alarm);
 };
 
-/* Beside each other in memory, so that a comparison needs no alarm. */
+/* An entry repeats the alarm's time, so that a comparison does not have to load the alarm. */
 struct agenda_entry {
-    arl_ns at;      /* ns */
-    uint64_t order; /* breaks ties */
+    arl_ns at;      /* When the alarm fires. */
+    uint64_t order; /* This breaks ties between equal times. */
     struct alarm *alarm;
 };
 
@@ -26,21 +27,22 @@ struct agenda {
     struct agenda_entry *heap;
     uint32_t count;
     uint32_t capacity;
-    uint64_t order; /* of the next alarm that is set */
+    uint64_t order; /* The order of the next alarm that is set. */
 };
 
-/* The struct of `type` whose field `member` is the alarm. */
+/* Returns the struct of `type` whose field `member` is the alarm. */
 #define ALARM_OF(alarm, type, member) ((type *)(void *)((char *)(alarm) - offsetof(type, member)))
 
-/* Sets or moves an alarm; ARL_NEVER unsets it. Ends the program when there is no memory. */
+/* Sets or moves an alarm, or unsets it if `at` is ARL_NEVER. Ends the program if memory runs out. */
 void agenda_set(struct agenda *agenda, struct alarm *alarm, arl_ns at);
 void agenda_unset(struct agenda *agenda, struct alarm *alarm);
 
-/* Takes the first alarm out; NULL when nothing is set. */
+/* Removes and returns the first alarm, or returns NULL if none is set. */
 struct alarm *agenda_pop(struct agenda *agenda);
 
-/* Forgets all alarms; the heap's memory stays for the next schedule. / Gives that back too. */
+/* Unsets all alarms, and keeps the heap's memory for the next schedule. */
 void agenda_clear(struct agenda *agenda);
+/* Frees the heap's memory. */
 void agenda_free(struct agenda *agenda);
 
 #endif

@@ -1,26 +1,27 @@
-/* clock.h - the clock of a process: it has an origin and a drift of its own against true time, which is the
- * server's. Rule of safety 1 bears 1 % of drift; its 2 ms are for a server that ends a key a little early. */
+/* clock.h - the local clock of a process, which has its own origin and drifts against true time (the
+ * server's). Safety rule 1 tolerates a drift of 1%, and its 2 ms allow for a server that expires a key
+ * slightly early. */
 #ifndef SIM_CLOCK_H
 #define SIM_CLOCK_H
 
 #include "core/ticks.h"
 
-#define CLOCK_DRIFT_MAX 10000 /* parts in a million: 1 % */
+#define CLOCK_DRIFT_MAX 10000 /* This is 1% in parts per million. */
 #define CLOCK_MILLION 1000000
-#define CLOCK_FAR (ARL_NEVER / CLOCK_MILLION / 2) /* ns: no schedule lasts so long (76 minutes) */
+#define CLOCK_FAR (ARL_NEVER / CLOCK_MILLION / 2) /* No schedule lasts this long (76 minutes). */
 
 struct clock {
-    arl_ns origin; /* ns: what it shows at true time 0 */
-    arl_ns drift;  /* parts in a million that it is too fast; negative: too slow */
+    arl_ns origin; /* The local time at true time 0. */
+    arl_ns drift;  /* How fast the clock is, in parts per million. A slow clock has a negative drift. */
 };
 
-/* What the clock shows (ns) at a point in true time. */
+/* Converts a true time to local time. */
 static inline arl_ns clock_shows(const struct clock *clock, arl_ns at)
 {
     return clock->origin + at + at * clock->drift / CLOCK_MILLION;
 }
 
-/* The first point in true time (ns) at which it shows `local` at least; ARL_NEVER where that is far. */
+/* Returns the first true time at which the clock shows at least `local`, or ARL_NEVER beyond CLOCK_FAR. */
 static inline arl_ns clock_reaches(const struct clock *clock, arl_ns local)
 {
     arl_ns passed = local - clock->origin;

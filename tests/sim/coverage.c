@@ -40,7 +40,7 @@ const char *coverage_name(enum seen seen)
         [SEEN_SECOND_GRANT] = "a server grants a key during another holder's lease",
         [SEEN_SECOND_PUSH] = "a queue grants a key during another holder's lease",
         [SEEN_OLD_GRANT] = "a replaced primary grants or renews",
-        [SEEN_OLD_GRANT_TO_WATCHDOG] = "a replaced primary renews for a standby thread",
+        [SEEN_OLD_GRANT_TO_WATCHDOG] = "a replaced primary renews for a watchdog thread",
         [SEEN_OLD_GRANT_TO_RESCUE] = "a replaced primary renews for a rescue thread",
         [SEEN_OLD_QUORUM] = "WAIT succeeds on a replaced primary",
         [SEEN_REDIRECTED_GRANT] = "a redirected command grants or renews",

@@ -1,5 +1,5 @@
-/* coverage.h - counts the dangerous situations of the schedules: finding nothing means little unless they
- * occur. */
+/* coverage.h - counts the dangerous situations in the schedules. A run without violations means little
+ * unless these situations have occurred. */
 #ifndef SIM_COVERAGE_H
 #define SIM_COVERAGE_H
 
@@ -63,20 +63,20 @@ enum seen {
 
 const char *coverage_name(enum seen seen);
 
-/* The primary has changed, or lost data, for this cause. */
+/* Records that the primary has changed or lost data for this cause. */
 void coverage_new_primary(struct sim *sim, enum seen cause);
 
-/* The host has connected to the primary that it follows. */
+/* Records that the host has connected to the primary that it follows. */
 void coverage_attached(struct sim *sim, struct host *host);
 
-/* The node is about to execute TERM. */
+/* Records that the node is about to execute TERM. */
 void coverage_term(struct sim *sim, const struct node *node);
 
-/* The host has executed a command. */
+/* Records that the host has executed a command. */
 void coverage_executed(struct sim *sim, const struct host *host, const struct conn *conn,
                        const struct message *message, const struct server_answer *answer);
 
-/* The hook of struct server_hooks. */
+/* Implements the hook `given` of struct server_hooks in failover schedules. */
 void coverage_key_given(void *ctx, int key, uint32_t token, bool by_queue);
 
 #endif

@@ -1,7 +1,9 @@
-/* dice.h - everything that a schedule leaves to chance comes from here, and so from its seed.
+/* dice.h - the random number generator. Every random choice of a schedule comes from here, and so from its
+ * seed.
  *
- * C leaves the order of a call's arguments, of an initializer's members and of most operands to the compiler. Draw
- * at most once among them, also through other functions, or a seed will differ between compilers and processors. */
+ *  C leaves the order of a call's arguments, of an initializer's members and of most operands to the
+ * compiler. Draw at most once among them, also through other functions, or a seed will differ between
+ * compilers and processors. */
 #ifndef SIM_DICE_H
 #define SIM_DICE_H
 
@@ -16,16 +18,16 @@ struct dice {
 
 uint64_t dice_word(struct dice *dice);
 
-/* Evenly spread in [low, high]; low where high <= low. */
+/* Returns a uniformly distributed value in [low, high], or `low` if high <= low. */
 arl_ns dice_between(struct dice *dice, arl_ns low, arl_ns high);
 
-/* Each order of magnitude alike: in [low, high], low > 0. */
+/* Returns a value in [low, high] whose orders of magnitude are equally likely. `low` must be positive. */
 arl_ns dice_magnitude(struct dice *dice, arl_ns low, arl_ns high);
 
-/* 0 .. count - 1. */
+/* Returns a value from 0 to count - 1. */
 int dice_below(struct dice *dice, int count);
 
-/* True `percent` times of 100. */
+/* Returns true with a probability of `percent` percent. */
 bool dice_chance(struct dice *dice, int percent);
 
 #endif

@@ -5,14 +5,14 @@ static struct host *any_host(struct sim *sim)
     return &sim->replication.hosts[dice_below(&sim->dice, sim->plan.nodes)];
 }
 
-/* How long (ns) it takes until a change is noticed or repaired: hardly any time, or up to three grace periods. */
+/* Draws the time until a change is noticed or repaired, which is very short or up to three grace periods. */
 static arl_ns reaction_time(struct sim *sim)
 {
     arl_ns grace = sim->plan.grace;
     return dice_between(&sim->dice, 0, dice_chance(&sim->dice, 55) ? grace / 10 : 3 * grace);
 }
 
-/* May two primaries serve at the same time? */
+/* Returns whether two primaries may serve at the same time. */
 static bool allows_two_primaries(const struct plan *plan)
 {
     return plan->replicas >= plan->nodes / 2 || plan->control == CONTROL_UNPROTECTED ||
@@ -25,7 +25,7 @@ static bool allows(const struct plan *plan, enum control history)
     return !plan_is_legacy(plan) || plan->control == history;
 }
 
-/* Decides whether a history occurs now: always in its control. */
+/* Decides whether a history occurs now. It always does in its own control. */
 static bool occurs(struct sim *sim, enum control history, int percent)
 {
     return allows(&sim->plan, history) && (sim->plan.control == history || dice_chance(&sim->dice, percent));
@@ -33,7 +33,7 @@ static bool occurs(struct sim *sim, enum control history, int percent)
 
 /* ---- one server ---- */
 
-/* Those who are not told find out with their next command. */
+/* Disconnects about half of the host's clients. The others notice the change with their next command. */
 static void disconnect_some_clients(struct sim *sim, const struct host *host)
 {
     for (int i = 0; i < sim->plan.processes; i++) {
@@ -72,7 +72,7 @@ static bool crash(struct sim *sim, struct host *host)
     if (!host->up)
         return false;
     NOTE(sim, "s%d: crashes", host->index);
-    if (dice_chance(&sim->dice, 25)) /* appendfsync always */
+    if (dice_chance(&sim->dice, 25)) /* This models `appendfsync always`. */
         node_save(&host->node, &host->disk);
     replication_disconnect(sim, host);
     replication_drop_replicas(sim, host);
@@ -138,14 +138,14 @@ static void on_backup(struct sim *sim, struct alarm *alarm)
 
 /* ---- the topology ---- */
 
-/* Cuts off the host, at times together with others. Their clients still reach them. */
+/* Partitions the host, sometimes together with others. Their clients still reach them. */
 static void partition(struct sim *sim, const struct host *host)
 {
     arl_ns until = sim->now + dice_between(&sim->dice, 0, 3 * sim->plan.grace);
     for (int i = 0; i < sim->plan.nodes; i++) {
         if (i != host->index && !dice_chance(&sim->dice, 20))
             continue;
-        NOTE(sim, "s%d: is cut off for %lld ms", i, (long long)((until - sim->now) / ARL_MS));
+        NOTE(sim, "s%d: is partitioned for %lld ms", i, (long long)((until - sim->now) / ARL_MS));
         sim->replication.hosts[i].partitioned_until = until;
     }
 }
@@ -179,14 +179,15 @@ static void restart_and_promote(struct sim *sim, struct host *host)
     boot(sim, host);
     NOTE(sim, "s%d: keeps its replication ID", host->index);
     host->node.is_primary = true;
-    host->node.has_backlog =
-        true; /* the worst case: creating one for the first replica would change the ID */
+    /* This is the worst case, because creating a backlog for the first replica would change the ID. */
+    host->node.has_backlog = true;
     sim->seen[SEEN_SAME_ID] |= host->node.term.of.id == host->node.is.id;
 }
 
 static void make_primary(struct sim *sim, struct host *host)
 {
-    if (host->follows == NULL && !plan_is_legacy(&sim->plan)) { /* REPLICAOF NO ONE changes nothing there */
+    /* REPLICAOF NO ONE changes nothing on a primary. */
+    if (host->follows == NULL && !plan_is_legacy(&sim->plan)) {
         sim->seen[SEEN_REINSTATED] = true;
         return;
     }
@@ -199,7 +200,7 @@ static void make_primary(struct sim *sim, struct host *host)
     host->follows = NULL;
     if (dice_chance(&sim->dice, 20))
         skew_expiries(sim, host);
-    if (dice_chance(&sim->dice, 20)) /* which erases the trace of the promotion */
+    if (dice_chance(&sim->dice, 20)) /* Freeing the backlog erases the trace of the promotion. */
         free_backlog(sim, host);
 }
 
@@ -209,7 +210,8 @@ static struct host *any_other_host(struct sim *sim)
     return &sim->replication.hosts[(primary + 1 + dice_below(&sim->dice, nodes - 1)) % nodes];
 }
 
-/* The new primary has only a backup for over a grace period, while the replicas and one process stay behind. */
+/* The new primary has only a backup for over a grace period, while the replicas and one process stay
+ * behind. */
 static bool split_with_backup(struct sim *sim, const struct host *old)
 {
     arl_ns duration = dice_between(&sim->dice, sim->plan.grace, 2 * sim->plan.grace);
@@ -238,8 +240,7 @@ static bool replace_primary(struct sim *sim, struct host *host)
     if (!allows_two_primaries(&sim->plan)) {
         if (dice_chance(&sim->dice, 60))
             (void)crash(sim, old);
-        else if (dice_chance(&sim->dice,
-                             50)) /* a switchover that is undone before the old term's record is replaced */
+        else if (dice_chance(&sim->dice, 50)) /* It fails back while the old term is still recorded. */
             agenda_set(&sim->agenda, &old->fail_back,
                        sim->now + dice_between(&sim->dice, 0, sim->plan.grace / 20));
         follow_primary(sim, old);
@@ -285,8 +286,8 @@ static struct host *any_former_primary(struct sim *sim)
     return NULL;
 }
 
-/* Outdated configuration files: a former primary starts as a primary, and the replicas follow it for long enough
- * that it grants locks. One that still is a primary may also skip the restart. */
+/* Models outdated configuration files. A former primary starts as a primary, and the replicas follow it
+ * for long enough that it grants locks. If it still is a primary, it may skip the restart. */
 static bool stray(struct sim *sim, struct process *process)
 {
     struct host *former = any_former_primary(sim);
@@ -416,7 +417,7 @@ void failover_stop(struct sim *sim)
         host->partitioned_until = 0;
         host->lag = arl_ns_min(host->lag, ARL_MS);
         host->node.server.fails_after = -1;
-        agenda_unset(&sim->agenda, &host->transfer); /* the pump sets it anew */
+        agenda_unset(&sim->agenda, &host->transfer); /* replication_pump sets it again. */
         if (!host->up)
             boot(sim, host);
         follow_primary(sim, host);

@@ -1,4 +1,4 @@
-/* fault.h - what goes wrong, and when: at a drawn time, or at a drawn step of a command on its way. */
+/* fault.h - the kinds of fault. A fault is injected at a random time, or at a random step of a command. */
 #ifndef SIM_FAULT_H
 #define SIM_FAULT_H
 
@@ -11,78 +11,80 @@ struct message;
 struct process;
 
 enum fault_kind {
-    /* safe */
-    FAULT_PAUSE,            /* a process does nothing */
-    FAULT_STALL,            /* a loop is blocked; its standby goes on */
-    FAULT_KEEP_GIL,         /* a loop and its watchdog thread are blocked; the rescue thread runs */
-    FAULT_DISCONNECT,       /* a connection is cut */
-    FAULT_UNRESPONSIVE,     /* a connection carries nothing any more, and nobody says so */
-    FAULT_SERVER_PAUSE,     /* the server does nothing */
-    FAULT_UNREACHABLE,      /* a connection is cut, and dialling fails for a while */
-    FAULT_SLOW_CONNECT,     /* a connection is cut, and the next ones take long to make */
-    FAULT_DROP_CONNECTIONS, /* .. and the next ones are made, but serve nobody */
-    FAULT_REFUSE,           /* the server answers everything with an error for a while */
-    FAULT_RATE_LIMIT,       /* .. everything beyond a few commands a second */
-    FAULT_SLOW_LINK,        /* a process's commands pass one after the other, slowly */
-    FAULT_SCRIPT_FLUSH,     /* the server forgets its scripts */
-    FAULT_ERROR,            /* a command is answered by an error */
-    FAULT_SCRIPT_FAILS,     /* a script ends in the middle; what it has written stays */
-    FAULT_FORGE,            /* a push comes that nobody sent: without the token it needs, or from the past */
-    FAULT_BREAK_QUEUE, /* the queue on the server is deleted, or is another type from now on, or holds junk */
-    FAULT_KILL,        /* a process dies; another takes its place */
-    FAULT_CLOSE,       /* a loop shuts down; another takes its place */
-    FAULT_PROLONG,     /* others give a key a longer TTL */
+    /* Mutual exclusion must hold under these safe faults. */
+    FAULT_PAUSE,            /* A process is suspended, with all its threads. */
+    FAULT_STALL,            /* A loop is blocked, and its watchdog thread runs. */
+    FAULT_KEEP_GIL,         /* A loop and its watchdog thread are blocked, and the rescue thread runs. */
+    FAULT_DISCONNECT,       /* A connection breaks. */
+    FAULT_UNRESPONSIVE,     /* A connection stops delivering data, but stays open. */
+    FAULT_SERVER_PAUSE,     /* The server executes nothing for a while. */
+    FAULT_UNREACHABLE,      /* A connection breaks, and reconnecting fails for a while. */
+    FAULT_SLOW_CONNECT,     /* A connection breaks, and reconnecting is slow. */
+    FAULT_DROP_CONNECTIONS, /* A connection breaks, and new ones break at their first command. */
+    FAULT_REFUSE,           /* The server replies to every command with an error for a while. */
+    FAULT_RATE_LIMIT,       /* The server admits only a few commands per second. */
+    FAULT_SLOW_LINK,        /* The bandwidth for a process's commands is limited. */
+    FAULT_SCRIPT_FLUSH,     /* The server discards its scripts. */
+    FAULT_ERROR,            /* One command gets an error reply. */
+    FAULT_SCRIPT_FAILS,     /* A script fails midway, and its writes remain. */
+    FAULT_FORGE,            /* A spurious push arrives, with an old token, another's or none. */
+    FAULT_BREAK_QUEUE,      /* The queue is deleted, changes its type or gets a garbage entry. */
+    FAULT_KILL,             /* A process dies, and a new one replaces it. */
+    FAULT_CLOSE,            /* A loop shuts down, and a new one replaces it. */
+    FAULT_PROLONG,          /* Another client extends a key's TTL. */
     FAULT_SAFE_KINDS,
-    /* unsafe */
-    FAULT_DELETE = FAULT_SAFE_KINDS, /* a key is deleted by others */
-    FAULT_OVERWRITE,                 /* .. set without asking */
-    FAULT_SHORTEN,                   /* .. given a shorter TTL */
-    FAULT_CHANGE_TYPE,               /* .. replaced by another type */
-    FAULT_EMPTY_RESTART,             /* the server restarts with nothing */
-    FAULT_STALE_FAILOVER,            /* failover to a copy that is behind, at times without the queues */
-    FAULT_CLOCK,                     /* the server's wall clock is set forward: keys end early */
-    FAULT_TWO_PRIMARIES,             /* the same failover, but the old master goes on for who has not heard */
-    /* of failover schedules, which have the safe ones too (failover.c) */
-    FAULT_PROMOTE,    /* any other server becomes the primary; the rest learn of it one by one */
-    FAULT_CRASH,      /* a server restarts, empty or from a snapshot */
-    FAULT_PARTITION,  /* some servers are cut off from the others */
-    FAULT_RESYNC,     /* a primary's replicas reconnect */
-    FAULT_FLUSH,      /* FLUSHALL */
-    FAULT_MISDIRECT,  /* a process connects to an arbitrary server */
-    FAULT_STRAY,      /* replicas and a process turn to a former primary for a while */
-    FAULT_BACKUP,     /* a backup attaches like a replica, and acknowledges nothing */
-    FAULT_OTHER_TERM, /* a client of other keys runs TERM with any value of `replicas` */
+    /* These unsafe faults can break mutual exclusion. */
+    FAULT_DELETE = FAULT_SAFE_KINDS, /* Another client deletes a key. */
+    FAULT_OVERWRITE,                 /* Another client overwrites a key. */
+    FAULT_SHORTEN,                   /* Another client shortens a key's TTL. */
+    FAULT_CHANGE_TYPE,               /* Another client gives a key another type. */
+    FAULT_EMPTY_RESTART,             /* The server restarts empty. */
+    FAULT_STALE_FAILOVER, /* The server fails over to an outdated copy, which may lack the queues. */
+    FAULT_CLOCK,          /* The server's wall clock jumps forward, so keys expire early. */
+    /* After a failover to an outdated copy, each process uses the old primary until it discovers the new
+     * one. */
+    FAULT_TWO_PRIMARIES,
+    /* Failover schedules have these faults (failover.c) in addition to the safe ones. */
+    FAULT_PROMOTE,    /* Another server is promoted, and the others learn of it one by one. */
+    FAULT_CRASH,      /* A server restarts, empty or from a snapshot. */
+    FAULT_PARTITION,  /* Some servers cannot reach the others. */
+    FAULT_RESYNC,     /* A primary's replicas reconnect. */
+    FAULT_FLUSH,      /* A primary receives FLUSHALL. */
+    FAULT_MISDIRECT,  /* A process connects to an arbitrary server. */
+    FAULT_STRAY,      /* The replicas and one process use a former primary for a while. */
+    FAULT_BACKUP,     /* A backup attaches like a replica, and acknowledges nothing. */
+    FAULT_OTHER_TERM, /* A client of other keys runs TERM with any value of `replicas`. */
     FAULT_KINDS
 };
 
-/* Steps of a command at which a fault may wait for it. */
+/* These are the steps of a command that can trigger a fault. */
 enum fault_stage { FAULT_WRITTEN, FAULT_EXECUTED, FAULT_ANSWERED, FAULT_STAGES };
 
-/* A fault that waits for the next command of this kind of its process. */
+/* A trap is a fault that is injected when the process's next command with this verb reaches this stage. */
 struct trap {
     bool set;
     enum fault_kind kind;
     enum fault_stage stage;
     enum arl_verb verb;
-    bool watchdog;        /* it was triggered by the watchdog thread or the rescue thread */
-    struct alarm trigger; /* it happens once the step at hand is done */
+    bool watchdog;        /* The watchdog thread or the rescue thread has triggered it. */
+    struct alarm trigger; /* This injects the fault after the current step. */
 };
 
 #define FAULTS_MAX 64
 
 struct faults {
     struct alarm planned[FAULTS_MAX];
-    struct alarm copy;                  /* the replica takes its copy */
-    struct server_key copied[KEYS_MAX]; /* as it was then */
+    struct alarm copy;                  /* This fires when the replica copies the keys. */
+    struct server_key copied[KEYS_MAX]; /* The keys at the time of that copy. */
     bool has_copy;
 };
 
 void faults_start(struct sim *sim);
 
-/* Nothing goes wrong any more, and what was disturbed goes on. */
+/* Stops injecting faults, and ends those that are in progress. */
 void faults_stop(struct sim *sim);
 
-/* A command of a process is at this step. */
+/* Reports that a command has reached this stage, which may trigger its process's trap. */
 void fault_stage(struct sim *sim, struct conn *conn, enum fault_stage stage, int verb);
 
 #endif

@@ -1,10 +1,10 @@
-/* judge_barrier.c - what a protected engine concludes from WAIT and TERM, apart from its leases: when it may report
- * a lock as busy, and for how long WAIT may block the connection. */
+/* judge_barrier.c - what a protected engine concludes from WAIT and TERM, apart from its leases: when it
+ * may report a lock as busy, and for how long WAIT may block the connection. */
 #include "sim.h"
 
 #define USUAL_WAIT (500 * ARL_MS)
 #define MAX_WAIT (5 * ARL_SECOND)
-#define RECENT_REFUSAL (30 * ARL_MS) /* so recent a refusal replaces a waiter's last attempt */
+#define RECENT_REFUSAL (30 * ARL_MS) /* A refusal as recent as this replaces a waiter's last attempt. */
 
 static bool asks_for_key(int verb)
 {
@@ -93,7 +93,7 @@ void judge_barrier_replied(struct sim *sim, struct process *process, const struc
         record->acknowledged = answered && answer->value >= sim->plan.replicas;
     } else if (verb == ARL_TERM && answer->outcome != ARL_NO_SCRIPT) {
         settle(sim, process, answered ? answer->value : -1);
-    } else if (asks_for_key(verb) && message->redirected) { /* no barrier covers another server */
+    } else if (asks_for_key(verb) && message->redirected) { /* No barrier covers another server. */
         attempt->refusal = REFUSAL_BORDERLINE;
     } else if (asks_for_key(verb)) {
         attempt->refused = answered && !net_is_positive(verb, answer->value);

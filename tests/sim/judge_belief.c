@@ -1,10 +1,12 @@
-/* judge_belief.c - does any engine believe in a lease that the server does not have? Asked whenever K
- * changes, and after every input of an engine; of a stopped process by its own clock. Judged in schedules of
- * safe faults; in the others a loss is reported once, its holder never believes in that token again, and
- * nobody believes for long in what the server behind a new connection does not know. */
+/* judge_belief.c - checks that no engine considers a lease valid that the server does not have.
+ *
+ *  The check runs whenever K changes and after every input of an engine. A suspended process is judged by
+ * its own clock. Unsafe faults can break this invariant, so those schedules check less: a loss is reported
+ * once, a lost lease never becomes valid again, and soon after a reconnect no lease is valid that the
+ * connected server does not know. */
 #include "sim.h"
 
-/* So long (ns) an undisturbed process needs to renew its leases once it is connected. */
+/* A process without faults renews its leases within this time after it has connected. */
 #define RECONFIRM_WITHIN (250 * ARL_MS)
 
 arl_ns judge_valid_until(const struct task *task)
@@ -29,7 +31,7 @@ struct task *judge_valid_holder(struct sim *sim, uint32_t token)
 
 void judge_key_ended(void *ctx, int key, uint32_t token, enum server_end why)
 {
-    static const char *const reasons[] = {"expired", "was released", "was broken"};
+    static const char *const reasons[] = {"expired", "was released", "was removed by a fault"};
     struct sim *sim = ctx;
     NOTE(sim, "server: k%d %s (token %u)", key, reasons[why], token);
     if (why == ENDED_BY_FAULT)
@@ -37,7 +39,7 @@ void judge_key_ended(void *ctx, int key, uint32_t token, enum server_end why)
     judge_order_key_ended(sim, key, token, why);
     ledger_token(&sim->ledger, token)->freed |= why == ENDED_BY_RELEASE;
     if (sim->plan.safe && judge_valid_holder(sim, token) != NULL)
-        sim_violation(sim, JUDGE_BELIEF, "p%d believes in token %u, but k%d %s",
+        sim_violation(sim, JUDGE_BELIEF, "p%d considers token %u valid, but k%d %s",
                       ledger_token(&sim->ledger, token)->process, token, key, reasons[why]);
     judge_key_changed(sim, key);
 }
@@ -59,7 +61,7 @@ void judge_key_given(void *ctx, int key, uint32_t token, bool by_queue)
     judge_key_changed(sim, key);
 }
 
-/* ---- what was reported, and what the engine answers ---- */
+/* ---- events and the engine's state ---- */
 
 static bool agrees(const struct task *task)
 {
@@ -71,7 +73,8 @@ static bool agrees(const struct task *task)
     case STAGE_WAITING:
         return state == ARL_WAITING;
     case STAGE_GRANTED:
-        return state == ARL_GRANTED || state == ARL_WAITING; /* its lease was over before it ran */
+        /* The lease may have ended before the task ran. */
+        return state == ARL_GRANTED || state == ARL_WAITING;
     case STAGE_HELD:
         return state == ARL_HELD;
     case STAGE_RELEASING:
@@ -80,7 +83,8 @@ static bool agrees(const struct task *task)
     return false;
 }
 
-/* Was it connected long ago, and K not its own even before that? */
+/* Returns whether the process must know K's state, because it connected after K last changed and has had
+ * time to renew its leases. */
 static bool should_know(const struct sim *sim, const struct process *process, int key)
 {
     return !sim->plan.failover && sim->records[key].since < process->connected_at &&
@@ -91,8 +95,8 @@ static void judge_task(struct sim *sim, const struct process *process, struct ta
 {
     arl_ns until = judge_valid_until(task), now = process_now(process);
     if (!agrees(task))
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: is in stage %d, but its handle in state %d", process->index,
-                      task->index, (int)task->stage,
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: is in stage %d, but its handle is in state %d",
+                      process->index, task->index, (int)task->stage,
                       task->handle != NULL ? (int)task->process->core->state(task->handle) : -1);
     if (until != 0)
         judge_limit_holder(sim, task);
@@ -101,13 +105,13 @@ static void judge_task(struct sim *sim, const struct process *process, struct ta
     uint32_t token = ledger_find(sim, task->process->core->token(task->handle));
     if (sim->server.keys[task->key].token != token &&
         (sim->plan.safe || should_know(sim, process, task->key)))
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, but k%d has %u", process->index,
-                      task->index, token, task->key, sim->server.keys[task->key].token);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: considers token %u valid, but k%d has token %u",
+                      process->index, task->index, token, task->key, sim->server.keys[task->key].token);
     if (sim->plan.failover)
         judge_exclusion(sim, task, token);
     judge_timed_holder(sim, task);
     if (ledger_token(&sim->ledger, token)->lost)
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: believes in token %u, which was reported lost",
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: considers token %u valid, which was reported as lost",
                       process->index, task->index, token);
 }
 
@@ -123,7 +127,7 @@ void judge_renewed(struct sim *sim, const struct process *process, const struct 
     const struct server_answer *answer = &message->answer;
     if (answer->outcome == ARL_EXECUTED && answer->value <= 0 &&
         judge_valid_holder(sim, message->command.token) != NULL)
-        sim_violation(sim, JUDGE_BELIEF, "p%d: believes in token %u, but was told that k%d is not its own",
+        sim_violation(sim, JUDGE_BELIEF, "p%d: considers token %u valid after a negative reply about k%d",
                       process->index, message->command.token, message->command.key);
 }
 
@@ -138,11 +142,12 @@ void judge_remaining(struct sim *sim, const struct task *task, arl_ns left, arl_
 {
     arl_ns now = process_now(task->process);
     if (left != arl_ns_max(valid_until - now, 0))
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: %lld ns are left, it says, and not %lld",
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: reports that %lld ns remain, instead of %lld",
                       task->process->index, task->index, (long long)left, (long long)(valid_until - now));
 }
 
-/* Who wants one immediate answer waits for that, or for one dial, after the latest reply. Judged where the loop ran all the time. */
+/* A non-blocking acquire waits for one reply or one connection attempt, counted from the latest reply.
+ * This is checked only if the loop has run all the time. */
 bool judge_exceeds_attempt(const struct sim *sim, const struct task *task, arl_ns margin)
 {
     arl_ns most =
@@ -152,7 +157,8 @@ bool judge_exceeds_attempt(const struct sim *sim, const struct task *task, arl_n
                (most + 2 * ARL_TIMER_SLACK) * 102 / 100;
 }
 
-/* A waiter ends for what has failed since it came: at once where no waiting can cure that, else when its own time is up. */
+/* Returns whether a wait may end with this cause now. A permanent failure since the call ends it at once.
+ * Any other failure ends it only at its own limit. */
 static bool may_end(const struct sim *sim, const struct task *task, enum arl_cause cause)
 {
     const struct process *process = task->process;
@@ -175,7 +181,7 @@ static bool may_end(const struct sim *sim, const struct task *task, enum arl_cau
     case ARL_LIMIT_TIMEOUT:
         return waited >= task->options.wait_timeout;
     case ARL_LIMIT_RETRIES:
-        if (cause == ARL_REPLY_TIMEOUT) /* also while it reconnects after a timeout */
+        if (cause == ARL_REPLY_TIMEOUT) /* This cause also occurs during a reconnect after a timeout. */
             return waited >=
                    arl_ns_min(sim->plan.reply_timeout, sim->plan.connect_timeout + sim->plan.retry_budget);
         return waited >= (unavailable ? sim->plan.retry_budget : 0);
@@ -195,7 +201,9 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
     judge_barrier_event(sim, task, event);
     if (event->kind == ARL_EVENT_EXTENDED) {
         if (!task->extending)
-            sim_violation(sim, JUDGE_BELIEF, "p%d.%d: an answer to no extension", process, task->index);
+            sim_violation(sim, JUDGE_BELIEF,
+                          "p%d.%d: gets the result of an extension that it did not request", process,
+                          task->index);
         return;
     }
     judge_wait_ended(sim, task, event->cause);
@@ -206,25 +214,24 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %d in stage %d", process, task->index,
                       (int)event->cause, (int)task->stage);
     if (reason != (event->reason != 0))
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: cause %d with reason %d", process, task->index,
-                      (int)event->cause, (int)event->reason);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %d, which does not fit reason %d", process,
+                      task->index, (int)event->cause, (int)event->reason);
     if (lost && sim->plan.safe && event->reason >= ARL_DELETED &&
         sim->server.keys[task->key].token == task->token)
-        sim_violation(sim, JUDGE_BELIEF,
-                      "p%d.%d: it is reported that k%d is not its own, but token %u has it", process,
-                      task->index, task->key, task->token);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: is told that it has lost k%d, which still has its token %u",
+                      process, task->index, task->key, task->token);
     if (event->cause == ARL_NOT_OWNED && ledger_token(&sim->ledger, task->token)->freed)
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: it has released token %u, but is told that it was lost",
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: has released token %u, but is told that it was lost",
                       process, task->index, task->token);
     if (!may_end(sim, task, event->cause))
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: limit %d, but it ended with cause %d after %lld ms",
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: has wait limit %d, but ended with cause %d after %lld ms",
                       process, task->index, (int)task->options.limit, (int)event->cause,
                       (long long)((sim->now - task->asked_at) / ARL_MS));
     if (lost && task->token != LEDGER_NOBODY)
         ledger_token(&sim->ledger, task->token)->lost = true;
 }
 
-/* ---- what the lock protects ---- */
+/* ---- the protected resource ---- */
 
 void judge_write(struct sim *sim, const struct task *task)
 {

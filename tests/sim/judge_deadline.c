@@ -1,14 +1,14 @@
-/* judge_deadline.c - a wait timeout applies once K is known to be taken or a failure has been reported during
- * the call, and no earlier. Until then, the waiter has the timeouts of a non-blocking acquire, unless a timeout
- * has just shown that the server is unresponsive.
+/* judge_deadline.c - a wait timeout applies once K is known to be taken or a failure has been reported
+ * during the call, and no earlier. Until then, the waiter has the timeouts of a non-blocking acquire,
+ * unless a timeout has just shown that the server is unresponsive.
  *
  * Only the engine's inputs and outputs are used. Earlier releases do not follow the rule. */
 #include "sim.h"
 
 #define LAST_ATTEMPT_TIMEOUT (250 * ARL_MS)
-#define SLOW_FAILURE (1 * ARL_SECOND) /* a connection attempt that fails this late counts as a timeout */
-/* The longest pauses before an attempt: the backoff after a failed command (src/core/backoff.c), and the gap or
- * backoff that leaves a released key to polling clients (src/core/slice.c). */
+#define SLOW_FAILURE (1 * ARL_SECOND) /* A connection attempt that fails this late counts as a timeout. */
+/* These are the longest pauses before an attempt: the backoff after a failed command (src/core/backoff.c),
+ * and the gap or backoff that leaves a released key to polling clients (src/core/slice.c). */
 #define MAX_BACKOFF (500 * ARL_MS)
 #define MAX_PAUSE_AFTER_RELEASE (100 * ARL_MS)
 
@@ -29,13 +29,13 @@ static bool has_holder(const struct task *task)
     return false;
 }
 
-/* Returns when (ns, local) the task called arl_acquire. */
+/* Returns when (local time) the task called arl_acquire. */
 static arl_ns began_at(const struct task *task)
 {
     return task->wait.deadline - task->options.wait_timeout;
 }
 
-/* Returns for how long (ns) a first attempt waits without any reply. */
+/* Returns for how long a first attempt waits without any reply. */
 static arl_ns attempt_timeout(const struct sim *sim)
 {
     return sim->plan.reply_timeout + sim->plan.reply_timeout / 10;
@@ -100,10 +100,11 @@ void judge_wait_begun(struct sim *sim, struct task *task)
         const struct task *other = &task->process->tasks[i];
         if (other->key != task->key)
             continue;
-        /* A holder counts even if this call finds its lease expired, as it does for a non-blocking acquire. */
+        /* A holder counts even if this call finds its lease expired, as it does for a non-blocking
+         * acquire. */
         if (other->stage == STAGE_GRANTED || other->stage == STAGE_HELD)
             task->wait.maybe_taken = true;
-        else if (other->stage == STAGE_WAITING) /* waiters share their attempts while they wait */
+        else if (other->stage == STAGE_WAITING) /* Waiters share their attempts while they wait. */
             task->wait.maybe_taken |= other->wait.maybe_taken;
     }
 }
@@ -137,7 +138,8 @@ void judge_wait_replied(struct sim *sim, struct process *process, const struct m
             continue;
         task->wait.maybe_taken |= outcome == ARL_EXECUTED;
         task->wait.maybe_failed |= outcome != ARL_EXECUTED;
-        /* An earlier command may be that of a waiter that has left. A redirect hides when it was first written. */
+        /* An earlier command may be that of a waiter that has left. A redirect hides when it was first
+         * written. */
         if (message->sent_at > task->asked_at && !message->redirected)
             task->wait.applies |= taken || outcome == ARL_TRANSIENT_ERROR;
         if (outcome == ARL_EXECUTED && task->stage == STAGE_WAITING && message->sent_at >= task->asked_at &&
@@ -175,13 +177,13 @@ void judge_wait_unreachable(struct sim *sim, struct process *process, arl_ns sin
 
 /* ---- a wait must not end late ---- */
 
-/* Returns for how long (ns) a last attempt may delay the end of the wait. */
+/* Returns for how long a last attempt may delay the end of the wait. */
 static arl_ns last_attempt(const struct task *task)
 {
     return task->wait.maybe_taken ? LAST_ATTEMPT_TIMEOUT : 0;
 }
 
-/* Returns for how long (ns) after the call and the latest reply the engine was allowed to delay the attempt. The
+/* Returns for how long after the call and the latest reply the engine was allowed to delay the attempt. The
  * attempt waits for a backoff, a gap or a redirected release, but its own timeout runs meanwhile. */
 static arl_ns allowed_pause(const struct sim *sim, const struct task *task)
 {
@@ -203,7 +205,7 @@ static void judge_silent_server(struct sim *sim, const struct task *task)
 void judge_waits_ticked(struct sim *sim, struct process *process)
 {
     arl_ns now = process_now(process);
-    if (now == process->late_tick_at) /* that tick may have postponed the timer to the next instant */
+    if (now == process->late_tick_at) /* A late tick may have postponed the timer to the next instant. */
         return;
     for (int i = 0; i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
@@ -229,7 +231,7 @@ void judge_waits_drained(struct sim *sim, struct process *process, const struct 
         if (has_holder(task))
             wait->maybe_taken = wait->applies = true;
         if (!is_judged(task)) {
-            wait->expired_at = 0; /* it waits again if its lease ends before it runs */
+            wait->expired_at = 0; /* The task waits again if its lease ends before it runs. */
         } else if (!wait->applies) {
             judge_silent_server(sim, task);
             sim->seen[SEEN_SLOW_FIRST_ATTEMPT] |= now > wait->deadline;
@@ -253,7 +255,7 @@ static bool may_time_out(const struct sim *sim, const struct task *task)
     /* Until a connection's first reply, and after a redirect, the time counts from the call. */
     if (healthy && (process->replied_at <= process->connected_at || task->wait.redirected))
         return now - asked_at >= attempt_timeout(sim);
-    if (healthy) /* every reply restarts the timeout, however slow the server is */
+    if (healthy) /* Every reply restarts the timeout, however slow the server is. */
         return now - arl_ns_max(asked_at, process->silence.since) >= sim->plan.reply_timeout;
     return now - asked_at >= arl_ns_min(sim->plan.reply_timeout, sim->plan.connect_timeout);
 }

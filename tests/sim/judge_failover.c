@@ -6,7 +6,7 @@
  *
  * An overlap needs a rival at the right moment. These checks do not, so they find errors of a millisecond. */
 
-/* When (ns) the grace period of the host's term ends; ARL_NEVER without a term. */
+/* Returns when the grace period of the host's term ends, or ARL_NEVER if it has no term. */
 static arl_ns grace_ends_at(const struct sim *sim, const struct host *host)
 {
     const struct node *node = &host->node;
@@ -14,12 +14,12 @@ static arl_ns grace_ends_at(const struct sim *sim, const struct host *host)
     return in_term ? node->term.since + sim->plan.grace : ARL_NEVER;
 }
 
-/* The earliest time (ns) at which a rival could begin a hold on this host, as things are now. */
+/* Returns the earliest time at which a rival could begin a hold on this host, given its current state. */
 static arl_ns open_to_rival_at(const struct sim *sim, const struct host *host, int key, uint32_t token)
 {
     const struct server_key *stored = &host->node.server.keys[key];
     int followers = 0;
-    for (int i = 0; i < sim->plan.nodes; i++) { /* a replica that has yet to connect will begin a new term */
+    for (int i = 0; i < sim->plan.nodes; i++) { /* A replica that has yet to connect will begin a new term. */
         const struct host *other = &sim->replication.hosts[i];
         followers += other->follows == host && other->stream != STREAM_DISCONNECTED;
     }
@@ -55,7 +55,7 @@ void judge_host(struct sim *sim, const struct host *host, const struct server_co
 
 /* ---- two holders ---- */
 
-/* An overlap is a finding inside the guarantee. In a control it is the expected result. */
+/* An overlap is a violation inside the guarantee. In a control, it is the expected result. */
 static void report_overlap(struct sim *sim, const struct task *task, uint32_t token, uint32_t other)
 {
     NOTE(sim, "tokens %u and %u overlap", token, other);

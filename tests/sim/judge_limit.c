@@ -1,10 +1,10 @@
-/* judge_limit.c - a renewed lock with a time limit (at_most) lasts until that limit and no longer, both in its
- * engine and on the server. */
+/* judge_limit.c - a renewed lock with a time limit (at_most) lasts until that limit and no longer, both in
+ * its engine and on the server. */
 #include "sim.h"
 
 #define LOSS_REPORTED_IN (5 * ARL_MS)
 
-/* Returns the longest TTL (ns) that K may have if `rest` (ns) remains: the lease needs its safety margin. */
+/* Returns the longest TTL that K may have if `rest` remains: the lease needs its safety margin. */
 static arl_ns longest_ttl(arl_ns rest)
 {
     return rest + rest / 50 + 5 * ARL_MS;

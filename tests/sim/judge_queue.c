@@ -1,5 +1,5 @@
-/* judge_queue.c - checks which waiter the server-side queue serves. It is the oldest, unless the previous grant came
- * too late and the queue is long. */
+/* judge_queue.c - checks which waiter the server-side queue serves. It is the oldest, unless the previous
+ * grant came too late and the queue is long. */
 #include "sim.h"
 
 void judge_queue_withdrawn(struct sim *sim, const struct task *task)

@@ -1,10 +1,10 @@
-/* judge_rescue.c - the rescue thread connects only for a lease in danger, a bounded number of times, and keeps every
- * lease unless a fault hinders it. The other checkers verify that its renewals are safe. */
+/* judge_rescue.c - the rescue thread connects only for a lease in danger, a bounded number of times, and
+ * keeps every lease unless a fault hinders it. The other checkers verify that its renewals are safe. */
 #include "sim.h"
 
-#define MAX_ATTEMPTS 4 /* in the last third of a lease */
+#define MAX_ATTEMPTS 4 /* This limit applies to the last third of a lease. */
 
-/* Returns for how long (ns) one renewal makes the task's lease valid. */
+/* Returns for how long one renewal makes the task's lease valid. */
 static arl_ns period_of(const struct sim *sim, const struct task *task)
 {
     if (!plan_protects(&sim->plan))
@@ -59,7 +59,7 @@ void judge_rescue_attempt(struct sim *sim, struct process *process)
             justified |= !repeats || now - record->attempted_at > period_of(sim, task) / 3 / MAX_ATTEMPTS;
             sim->seen[SEEN_RESCUE_RETRY] |= repeats;
         }
-        record->not_before = 0; /* once a lease has joined an attempt, only the retry delay applies */
+        record->not_before = 0; /* Once a lease has joined an attempt, only the retry delay applies. */
         record->attempted_at = now;
         record->valid_until = judge_valid_until(task);
     }
@@ -106,8 +106,9 @@ bool judge_rescue_is_hindered(const struct sim *sim, const struct process *proce
     return rescue->attempting && (rescue->failed || sim->now - rescue->began_at > shortest / 20);
 }
 
-/* Returns whether the thread had a sixth of the lease to act in, which is enough for two attempts that are not slow.
- * It retries after a twelfth, checks a new hold halfway, and notices the effect of another reply within a third. */
+/* Returns whether the thread had a sixth of the lease to act in, which is enough for two attempts that are
+ * not slow. It retries after a twelfth, checks a new hold halfway, and notices the effect of another reply
+ * within a third. */
 static bool had_time(const struct sim *sim, const struct task *task, arl_ns until)
 {
     const struct process *process = task->process;

@@ -1,16 +1,18 @@
-/* judge_return.c - a process may stop as soon as a call has ended (rule 6 of docs/internals/core.md). A release
- * therefore ends after its last command, and every other call leaves its commands ready to be written.
+/* judge_return.c - a process may stop as soon as a call has ended (rule 6 of docs/internals/core.md). A
+ * release therefore ends after its last command, and every other call leaves its commands ready to be
+ * written.
  *
  * Only the engine's inputs and outputs are used. Earlier releases do not follow the rule. */
 #include "sim.h"
 
 #define LEAVE_TIMEOUT (1 * ARL_SECOND)
-/* A process that was stopped for this long may forget its token, because the waiters have long asked again. */
+/* A process that was stopped for this long may forget its token, because the waiters have long asked
+ * again. */
 #define FORGET_AFTER (300 * ARL_SECOND)
 /* A contended hold that lasts for LONG_HOLD is always followed by the longest gap. */
 #define LONG_HOLD (2600 * ARL_MS)
 #define LONGEST_GAP (100 * ARL_MS)
-/* Flow control lets so many small commands through, as long as no round trip is longer than this. */
+/* Flow control lets OPEN_WINDOW small commands through, as long as no round trip exceeds PROMPT_REPLY. */
 #define OPEN_WINDOW 32
 #define PROMPT_REPLY (15 * ARL_MS)
 
@@ -98,7 +100,7 @@ void judge_return_replied(struct sim *sim, struct process *process, const struct
     cleanup->unanswered = false;
     if (executed && command->verb == ARL_LEAVE) {
         cleanup->complete |= answer->value != 0;
-    } else if (executed) { /* a successor that has made its attempt serves the queue in its turn */
+    } else if (executed) { /* A successor that has made its attempt serves the queue in its turn. */
         bool followed = process->output.keys[command->key].token != command->token;
         cleanup->complete |= followed || !uses_queue(process, cleanup);
         cleanup->confirmed_at = process_now(process);
@@ -108,7 +110,7 @@ void judge_return_replied(struct sim *sim, struct process *process, const struct
 
 static void report_early_return(struct sim *sim, const struct process *process, uint32_t token)
 {
-    sim_violation(sim, JUDGE_WIRE, "p%d: a release has returned, but token %u still owes a command",
+    sim_violation(sim, JUDGE_WIRE, "p%d: a release has returned, but token %u still needs a command",
                   process->index, token);
 }
 
@@ -143,10 +145,12 @@ static void judge_released(struct sim *sim, const struct task *task)
     if (!is_healthy(task->process, cleanup))
         return;
     bool slow_leave = confirmed && cleanup->unanswered && now - cleanup->confirmed_at >= LEAVE_TIMEOUT;
-    bool expired = !confirmed && now >= cleanup->valid_until; /* the other waiters notice that themselves */
+    /* The other waiters notice an expiry themselves. */
+    bool expired = !confirmed && now >= cleanup->valid_until;
     bool forgotten = sim->now - cleanup->released_at > FORGET_AFTER;
     bool early = !cleanup->complete && !slow_leave && !expired && !forgotten;
-    /* If this tick has timed the connection out, no LEAVE can follow the RELEASE. The reset is reported last. */
+    /* If this tick has timed the connection out, no LEAVE can follow the RELEASE. The reset is reported
+     * last. */
     if (early && confirmed && task->process->silence.ticking)
         task->process->output.needs_reset = task->token;
     else if (early)
@@ -171,7 +175,8 @@ void judge_call_ended(struct sim *sim, const struct task *task, enum arl_cause c
     } else if (task->stage == STAGE_RELEASING && cause == ARL_DONE) {
         judge_released(sim, task);
     }
-    if (token == LEDGER_NOBODY || judge_valid_holder(sim, token) != NULL) /* a local hand-off owes nothing */
+    /* A local hand-off needs no command. */
+    if (token == LEDGER_NOBODY || judge_valid_holder(sim, token) != NULL)
         return;
     struct cleanup *cleanup = cleanup_of(sim, token);
     cleanup->unowned = true;

@@ -7,7 +7,8 @@ static int index_of(const struct sim *sim, const struct script *script)
     return (int)(script - sim->scripts.all);
 }
 
-/* The next script of this engine that has not ended, after `script` (NULL: the first); or NULL. */
+/* Returns the engine's next unfinished script after `script`, or its first if `script` is NULL. Returns
+ * NULL at the end. */
 static struct script *next_open(struct sim *sim, const struct process *process, const struct script *script)
 {
     for (int i = script != NULL ? index_of(sim, script) + 1 : 0;

@@ -1,5 +1,5 @@
-/* judge_silence.c - when the server counts as silent (rules 5 and 10). Only a tick times out, never for time in
- * which replies may have been unread, and always once the silence has lasted for the timeout.
+/* judge_silence.c - when the server counts as silent (rules 5 and 10). Only a tick times out, never for
+ * time in which replies may have been unread, and always once the silence has lasted for the timeout.
  *
  * Earlier releases have no late ticks, and a relay replies in any order: neither is judged. */
 #include "sim.h"
@@ -9,7 +9,7 @@ static bool is_judged(const struct sim *sim, const struct process *process)
     return process->core == &core_current && sim->plan.wait_mode[process->index] != WAIT_BY_RELAY;
 }
 
-/* How long (ns) the renewal of a holder may stay unanswered: see src/core/lease.c. */
+/* Returns how long a holder's renewal may stay unanswered, as in src/core/lease.c. */
 static arl_ns renewal_timeout(const struct sim *sim, const struct task *task)
 {
     arl_ns period =
@@ -17,7 +17,8 @@ static arl_ns renewal_timeout(const struct sim *sim, const struct task *task)
     return arl_ns_max(period / 3, 200 * ARL_MS);
 }
 
-/* The reply timeout (ns). A WAIT for slow replicas is no silence of the server. */
+/* Returns the reply timeout, which is longer during a WAIT for slow replicas because the server is not at
+ * fault. */
 static arl_ns reply_timeout(const struct sim *sim, const struct silence *silence)
 {
     return sim->plan.reply_timeout + (silence->until_wait == 1 ? silence->extra_wait : 0);
@@ -95,7 +96,8 @@ bool judge_silence_reset(struct sim *sim, struct process *process)
     const struct silence *silence = &process->silence;
     if (!is_judged(sim, process) || silence->unusable)
         return false;
-    /* A tick at the same instant has vouched for what was read, but this input may have added a holder. */
+    /* A tick at the same instant has confirmed that all replies were read, but this input may have added a
+     * holder. */
     if (!silence->ticking && silence->ticked_at != process_now(process))
         sim_violation(sim, JUDGE_LIVENESS, "p%d: times out without a tick", process->index);
     else if (silence->ticking && !silence->may_time_out)

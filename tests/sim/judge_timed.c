@@ -1,25 +1,27 @@
-/* judge_timed.c - a timed lock of today's core follows the server, whatever others do to its key. */
+/* judge_timed.c - checks that a timed lock of the current engine follows the server, whatever other
+ * clients do to its key. */
 #include "sim.h"
 
 #define LOSS_REPORTED_IN (4 * ARL_SECOND)
 #define DEL_SEEN_IN (500 * ARL_MS)
 #define HEARTBEAT_WITHIN (5100 * ARL_MS)
 #define LAST_ATTEMPT_WITHIN (40 * ARL_MS)
-#define EXTENSION_SEEN_IN (120 * ARL_MS) /* before the limit */
+#define EXTENSION_SEEN_IN (120 * ARL_MS) /* An extension this long before the limit must be noticed. */
 
 static bool is_timed(const struct task *task)
 {
     return task->process->core == &core_current && !task->options.renewed;
 }
 
-/* Time limits apply only where commands have been answered promptly since well before `since`. */
+/* Returns whether commands have been answered promptly since well before `since`. Reaction times are
+ * checked only then. */
 static bool is_prompt(const struct sim *sim, const struct process *process, arl_ns since)
 {
     since -= 2 * ARL_SECOND;
     return sim->plan.outside_only && judge_is_undisturbed(sim, process, since);
 }
 
-/* Has the task's key been free since then? */
+/* Returns whether the task's key has been free, and replies have been prompt, since that time. */
 static bool was_available(const struct sim *sim, const struct task *task, arl_ns since)
 {
     const struct server_key *key = &sim->server.keys[task->key];
@@ -88,7 +90,8 @@ static void judge_giving_up(struct sim *sim, const struct task *task)
 
 static void judge_addition(struct sim *sim, const struct task *task)
 {
-    arl_ns tolerance = 20 * ARL_MS + (sim->now - task->asked_at) / 50; /* rounding, and the clock's drift */
+    /* This allows for rounding and the clock's drift. */
+    arl_ns tolerance = 20 * ARL_MS + (sim->now - task->asked_at) / 50;
     arl_ns limit =
         task->ends_at == ARL_NEVER ? ARL_NEVER : clock_reaches(&task->process->clock, task->ends_at);
     if (sim->plan.safe &&
@@ -143,7 +146,7 @@ static void on_deleted(struct sim *sim, struct alarm *alarm)
 void judge_timed_key_given(struct sim *sim, int key, bool by_queue)
 {
     const struct server_key *held = &sim->server.keys[key];
-    if (!held->timed) /* the queue announces the next timed holder */
+    if (!held->timed) /* The queue announces the next timed holder. */
         sim->records[key].unannounced_until = 0;
     else if (!by_queue && held->count > 0)
         sim->records[key].unannounced_until = sim->now + HEARTBEAT_WITHIN;
@@ -151,7 +154,8 @@ void judge_timed_key_given(struct sim *sim, int key, bool by_queue)
 
 void judge_deleted(struct sim *sim, int key)
 {
-    /* Among renewed locks, only those who wait in the queue that has granted a timed one are told of it. */
+    /* If some locks are renewed, waiters learn of a timed holder only if their queue has granted it the
+     * key. */
     const struct server_key *held = &sim->server.keys[key];
     if (sim->plan.timed < 100 &&
         !(held->token != LEDGER_NOBODY && held->timed && held->by_queue && held->count > 0))
@@ -160,7 +164,8 @@ void judge_deleted(struct sim *sim, int key)
     bool needs_push = sim->plan.timed < 100 || sim->server.watchers < sim->plan.processes;
     if (needs_push && sim->records[key].disturbed > sim->now - HEARTBEAT_WITHIN)
         return;
-    /* The same holds if a timed holder has bypassed the queue, which then does not announce its timed successors. */
+    /* The same holds if a timed holder has bypassed the queue, which then does not announce its timed
+     * successors. */
     if (sim->plan.timed < 100 && sim->now < sim->records[key].unannounced_until)
         return;
     sim->seen[SEEN_DEL_IN_LONG_QUEUE] |= sim->plan.outside_only && held->count > sim->server.watchers;

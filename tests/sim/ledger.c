@@ -11,7 +11,7 @@ static void make_room(struct ledger *ledger)
     uint32_t capacity = ledger->capacity == 0 ? 256 : 2 * ledger->capacity;
     struct token *tokens = realloc(ledger->tokens, capacity * sizeof(*tokens));
     if (tokens == NULL) {
-        fprintf(stderr, "no memory\n");
+        fprintf(stderr, "out of memory\n");
         exit(2);
     }
     ledger->tokens = tokens;
@@ -26,19 +26,19 @@ uint32_t ledger_draw(struct sim *sim, int process, int incarnation)
     struct token *token = &ledger->tokens[number];
     *token = (struct token){.process = process, .incarnation = incarnation, .taken_at = ARL_NEVER};
     uint64_t word = dice_word(&sim->dice);
-    memcpy(token->id, &number, sizeof(number)); /* so that it is found again, and unique */
+    memcpy(token->id, &number, sizeof(number)); /* The number makes the token unique and easy to find. */
     memcpy(token->id + 7, &word, sizeof(word));
     return number;
 }
 
-/* The core sets a uuid's version, mark and variant in bytes 6 to 8. */
+/* The engine sets the UUID's version, mark and variant in bytes 6 to 8, so those are not compared. */
 uint32_t ledger_find(const struct sim *sim, const uint8_t id[ARL_TOKEN_SIZE])
 {
     uint32_t number;
     memcpy(&number, id, sizeof(number));
     if (number == LEDGER_NOBODY || number >= sim->ledger.count ||
         memcmp(sim->ledger.tokens[number].id + 9, id + 9, ARL_TOKEN_SIZE - 9) != 0) {
-        fprintf(stderr, "a token that nobody drew\n");
+        fprintf(stderr, "a token is not in the ledger\n");
         abort();
     }
     return number;

@@ -1,12 +1,15 @@
-/* main.c - schedules in a row, or one with its trace.
+/* main.c - runs a series of schedules, or one schedule with its trace.
  *
- *   sim [-n COUNT] [-s FIRST_SEED] [-k safe|unsafe|both|failover|all] [-t SECONDS] [-c JOBS] [-j JUDGE] [-g] [-v]
+ *     sim [-n COUNT] [-s FIRST_SEED] [-k safe|unsafe|both|failover|all] [-t SECONDS] [-c JOBS]
+ *         [-j JUDGE] [-g] [-v]
  *
- * Runs COUNT schedules that count (too little traffic does not) with consecutive seeds, for at most SECONDS,
- * in JOBS processes; every second four are brief; with `both` every fourth is unsafe, and with `all` half
- * are failover schedules instead. -j lets this judge judge alone (belief, wire, liveness, exclusion),
- * -g goes on after a finding and counts how many each judge made, -v prints the trace.
- * Exits with 1 where a judge found something. */
+ * The program runs consecutive seeds in JOBS processes, until COUNT schedules have had enough traffic to
+ * count or SECONDS have passed. Groups of four seeds are alternately brief and long. With `both`, every
+ * fourth seed is unsafe. With `all`, half of the seeds are failover schedules instead.
+ *
+ * -j enables only one checker (belief, wire, liveness or exclusion). -g continues after a violation and
+ * counts the violations of each checker. -v prints the trace. The exit status is 1 if there was a
+ * violation. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -92,7 +95,8 @@ int main(int count, char **words)
         puts("The comparison with earlier releases is skipped: it needs the git history.");
     for (int i = 0; i < CORE_RELEASES && core_releases[i] != NULL; i++) {
         if (memcmp(core_current.contract, core_releases[i]->contract, sizeof(core_current.contract)) != 0) {
-            fputs("arl.h has changed what it passes: core.c must translate for the earlier cores\n", stderr);
+            fputs("the types in arl.h have changed: core.c must convert them for the earlier engines\n",
+                  stderr);
             return 2;
         }
     }

@@ -9,16 +9,16 @@
 #include "node.h"
 
 #define TERM_KEY "arl-term:v2"
-#define LONG_TTL (3600 * ARL_SECOND) /* nothing expires or times out */
+#define LONG_TTL (3600 * ARL_SECOND) /* With this TTL, nothing expires or times out. */
 
-/* A real server with one connection, and the model of both. */
+/* A pair is a real server with one connection, and the model of both. */
 struct pair {
     struct real_server real;
     redisContext *connection;
     struct resp_buffer *buffer;
     struct node node;
     int64_t written;
-    struct pair *replica; /* one that acknowledges writes, or NULL */
+    struct pair *replica; /* A replica that acknowledges writes, or NULL. */
 };
 
 static void expect(bool alike, const char *what)
@@ -56,7 +56,8 @@ static void let_time_pass(void)
 
 /* ---- commands ---- */
 
-/* Executes a command on both, and returns the server's value and the model's. Their outcomes must be equal. */
+/* Executes a command on both, and returns the server's value and the model's. Their outcomes must be
+ * equal. */
 static int64_t execute(struct pair *pair, enum arl_verb verb, int replicas, arl_ns ttl, int64_t *modelled)
 {
     static const uint8_t token[ARL_TOKEN_SIZE] = {1};
@@ -137,8 +138,8 @@ static void compare_all(struct pair *pair)
     compare_lock(pair, ARL_TRY);
     for (int replicas = 2; replicas >= 0; replicas--)
         compare_term(pair, replicas);
-    compare_term(pair, 1); /* replicas=0 has left its term alone */
-    compare_term(pair, 2); /* a term that has begun still needs its replicas */
+    compare_term(pair, 1); /* A TERM with replicas=0 has left this term alone. */
+    compare_term(pair, 2); /* A term that has begun still needs its replicas. */
     compare_wait(pair);
 }
 
@@ -209,7 +210,7 @@ static void back_up(struct pair *pair)
     pair->node.listed[BACKUP_SLOT].connected = false;
 }
 
-/* In one transaction, so that the server keeps its data and creates no backlog. */
+/* This uses one transaction, so that the server keeps its data and creates no backlog. */
 static void demote_and_promote(struct pair *pair, const struct pair *other)
 {
     freeReplyObject(ask(pair, "MULTI"));
@@ -270,15 +271,15 @@ void model_compare_nodes(const struct real_server servers[2], struct resp_buffer
     start(pairs, servers, buffer);
     compare_all(a);
     back_up(a);
-    compare_all(a); /* the term continues with another replication ID */
+    compare_all(a); /* The term continues with another replication ID. */
     compare_with_other_run(a, 0);
     compare_hidden_promotions(b, a);
     follow(b, a);
     compare_all(a);
     compare_all(b);
     back_up(a);
-    compare_term(a, 0); /* continues, .. */
-    compare_term(a, 1); /* .. but not for a client that needs replicas */
+    compare_term(a, 0); /* The term continues with replicas=0. */
+    compare_term(a, 1); /* It does not continue for a client that needs replicas. */
     compare_with_other_run(a, 1);
     compare_with_suspended_replica(a);
     promote(b, a);
@@ -288,7 +289,7 @@ void model_compare_nodes(const struct real_server servers[2], struct resp_buffer
     compare_all(a);
     promote(a, b);
     compare_all(a);
-    compare_all(b); /* a replaced primary keeps its term */
+    compare_all(b); /* A replaced primary keeps its term. */
     freeReplyObject(ask(a, "FLUSHALL"));
     node_flush(&a->node);
     compare_all(a);
@@ -312,7 +313,7 @@ void model_compare_timeouts(const struct real_server servers[2], struct resp_buf
     compare_term(a, 1);
     kill(b->real.pid, SIGCONT);
     a->replica = b;
-    compare_term(a, 1); /* the same term, because the replica has stayed attached */
+    compare_term(a, 1); /* The term is the same, because the replica has stayed attached. */
     promote(b, a);
     freeReplyObject(ask(a, "CONFIG SET repl-backlog-ttl 1"));
     await_info(a, "repl_backlog_active:0");

@@ -8,7 +8,7 @@
 #include "resp/format.h"
 #include "server.h"
 
-/* A private server, which the comparison reconfigures, flushes and suspends. */
+/* This is a private server, which the comparison reconfigures, flushes and suspends. */
 struct real_server {
     const char *host;
     int port;
@@ -18,7 +18,7 @@ struct real_server {
 /* Takes two empty primaries through a failover and back. Ends the program with status 1 at a difference. */
 void model_compare_nodes(const struct real_server servers[2], struct resp_buffer *buffer);
 
-/* Likewise for what takes seconds: a replica that stops responding, and a backlog that expires. */
+/* Compares the cases that take seconds: a replica that stops responding, and a backlog that expires. */
 void model_compare_timeouts(const struct real_server servers[2], struct resp_buffer *buffer);
 
 /* These are in model_main.c. They end the program with status 2 if the server fails. */

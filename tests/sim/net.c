@@ -25,7 +25,7 @@ static struct message *new_message(struct sim *sim)
     struct arl_link *link = arl_list_pop(&sim->net.spare);
     struct message *message = link != NULL ? ARL_OF(link, struct message, link) : malloc(sizeof(*message));
     if (message == NULL) {
-        fprintf(stderr, "no memory\n");
+        fprintf(stderr, "out of memory\n");
         exit(2);
     }
     return message;
@@ -50,7 +50,8 @@ static struct arl_link *lane_of(struct conn *conn, enum lane lane)
     return lane == LANE_COMMANDS ? &conn->commands : lane == LANE_REPLIES ? &conn->replies : &conn->pushes;
 }
 
-/* It is under way from now on: it arrives in order with others of its lane. */
+/* Sends the message with a random delay. Except through a relay, it arrives after the earlier ones in its
+ * lane. */
 static void transmit(struct sim *sim, struct conn *conn, struct message *message, enum lane lane)
 {
     arl_ns delay = sim->ending && !sim->plan.short_limits ? dice_between(&sim->dice, 0, sim->plan.ttl / 100)
@@ -94,7 +95,8 @@ void net_write(struct sim *sim, struct conn *conn, const struct message *written
         transmit(sim, conn, message, LANE_COMMANDS);
 }
 
-/* The alarm says that one more arrives: it is the first one of the lane, whatever was put off. */
+/* Returns the message that arrives when this alarm fires. Postponed alarms can fire out of order, so this
+ * is the first message in the lane. Only a relay delivers the alarm's own message. */
 static struct message *arrived(struct conn *conn, struct alarm *alarm, enum lane lane)
 {
     struct message *message = ALARM_OF(alarm, struct message, alarm);
@@ -103,8 +105,9 @@ static struct message *arrived(struct conn *conn, struct alarm *alarm, enum lane
     return message;
 }
 
-/* A command has reached a server that crashed. Once that runs again, it resets the connection. So does
- * the owner when a redirected command fails, for which the engine has no timeout. */
+/* Drops a command that has reached a crashed server. Once the server runs again, it resets the connection.
+ * The owner does the same when a redirected command fails, because the engine has no timeout for such a
+ * command. */
 static void lose_command(struct sim *sim, struct conn *conn, struct message *message)
 {
     bool redirected = message->redirected;
@@ -119,6 +122,8 @@ static void lose_command(struct sim *sim, struct conn *conn, struct message *mes
         process_disconnect(sim, conn->process);
 }
 
+/* Executes the next command of a connection and sends its reply, unless the server is paused, a WAIT still
+ * blocks, or the server has crashed. A relay may send the command a second time instead of replying. */
 static void on_command_arrival(struct sim *sim, struct alarm *alarm)
 {
     struct conn *conn = ALARM_OF(alarm, struct message, alarm)->conn;
@@ -133,7 +138,8 @@ static void on_command_arrival(struct sim *sim, struct alarm *alarm)
         return;
     }
     conn->wait_until = 0;
-    if (&message->alarm != alarm) { /* its own alarm rings for the other one */
+    /* The alarm belongs to a later message, which takes over the time of the one that is handled now. */
+    if (&message->alarm != alarm) {
         agenda_set(&sim->agenda, alarm, message->alarm.at);
         agenda_unset(&sim->agenda, &message->alarm);
     }
@@ -250,9 +256,10 @@ void net_deliver_arrived(struct sim *sim, struct conn *conn)
     }
 }
 
-/* ---- from opening to the cut ---- */
+/* ---- opening and closing ---- */
 
-/* Nothing of it is left: it can be used for another. */
+/* Makes a closed connection reusable once its commands have arrived and the server has noticed the
+ * disconnect. */
 static void recycle_if_unused(struct sim *sim, struct conn *conn)
 {
     if (conn->open || !arl_link_alone(&conn->commands) || conn->close_noticed.place != 0)
@@ -274,7 +281,7 @@ struct conn *net_open(struct sim *sim, enum owner owner, struct process *process
     struct arl_link *used = arl_list_pop(&sim->net.closed);
     struct conn *conn = used != NULL ? ARL_OF(used, struct conn, link) : malloc(sizeof(*conn));
     if (conn == NULL) {
-        fprintf(stderr, "no memory\n");
+        fprintf(stderr, "out of memory\n");
         exit(2);
     }
     *conn = (struct conn){.owner = owner,
@@ -288,7 +295,8 @@ struct conn *net_open(struct sim *sim, enum owner owner, struct process *process
     if (owner == OWNER_RESCUE)
         conn->primary = process->rescue.primary;
     if (sim->plan.failover) {
-        if (owner == OWNER_WATCHDOG && dice_chance(&sim->dice, 70)) /* its address is as old as the loop's */
+        /* The watchdog thread often uses the same address as the loop, which may be outdated. */
+        if (owner == OWNER_WATCHDOG && dice_chance(&sim->dice, 70))
             conn->primary = process->primary;
         const struct host *host = &sim->replication.hosts[conn->primary];
         conn->crashes = host->up ? host->crashes : -1;
@@ -304,7 +312,8 @@ struct conn *net_open(struct sim *sim, enum owner owner, struct process *process
     return conn;
 }
 
-/* How late (ns) what was written arrives: a third soon, a third within 4 ttl, a third never. */
+/* Draws how late the data of a closed connection arrives: soon, within 4 TTLs, or never, each in a third
+ * of cases. */
 static arl_ns lateness(struct sim *sim)
 {
     switch (dice_below(&sim->dice, 3)) {

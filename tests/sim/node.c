@@ -125,7 +125,7 @@ bool node_in_term(const struct node *node, int replicas)
     return recorded->id == is->id || (recorded->role_changes == is->role_changes && !node->has_second_id);
 }
 
-/* The TERM script. */
+/* Executes the TERM script. */
 static int64_t term_age(struct node *node, int replicas, int64_t *written)
 {
     arl_ns now = node->server.now;
@@ -147,7 +147,7 @@ static int64_t term_age(struct node *node, int replicas, int64_t *written)
     return arl_ns_max(now - node->term.since, 0) / ARL_MS;
 }
 
-/* A script that first compares the token ends without a write if K has another. */
+/* A script that first compares the token ends without a write if K has another token. */
 static bool only_reads(const struct node *node, const struct server_command *command)
 {
     return (command->verb == ARL_RENEW || command->verb == ARL_CHECK || command->verb == ARL_RELEASE) &&

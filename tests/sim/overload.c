@@ -9,20 +9,20 @@
 #define BURST 200
 #define JOBS_MAX (BURST + 50)
 #define IN_FLIGHT_MAX (2 * JOBS_MAX)
-#define KEY_BYTES 400     /* long keys make a large burst of few locks */
-#define COMMAND_BYTES 100 /* for each key of a command, in addition to the key */
+#define KEY_BYTES 400     /* Long keys make a large burst out of few locks. */
+#define COMMAND_BYTES 100 /* This overhead applies to each key of a command. */
 #define HOUR (3600 * ARL_SECOND)
 #define RETRIES_PER_SECOND 5
 
-/* One task and its key. */
+/* A job is one task and its key. */
 struct job {
     struct arl_handle *handle;
-    bool keeps;        /* it holds until release_all; else it releases at once */
-    arl_ns expires_at; /* ns: of its key on the server */
+    bool keeps;        /* The job holds its lock until release_all, instead of releasing at once. */
+    arl_ns expires_at; /* When its key expires on the server. */
 };
 
 struct reply {
-    arl_ns at; /* ns: when it arrives */
+    arl_ns at; /* When the reply arrives. */
     uint32_t request;
     struct server_answer answer;
 };
@@ -31,18 +31,18 @@ struct rig {
     struct sim *sim;
     struct arl_engine *engine;
     struct job jobs[JOBS_MAX];
-    struct reply replies[IN_FLIGHT_MAX]; /* a ring, from `replied` to `sent` */
-    int sent, replied, renewals;         /* commands */
-    int started, ended, failed;          /* jobs */
-    arl_ns bandwidth;                    /* bytes per second; 0: unlimited */
-    arl_ns latency;                      /* ns: of a reply */
-    arl_ns link_free_at;                 /* ns */
-    int rate_limit;                      /* commands per second; 0: unlimited */
-    int admitted;                        /* so many came .. */
-    arl_ns second;                       /* .. in this second */
-    enum arl_outcome error;              /* the reply to every command; ARL_EXECUTED: none */
-    bool executes;                       /* despite that error */
-    int scripts;                         /* that were executed and reported */
+    struct reply replies[IN_FLIGHT_MAX]; /* This is a ring buffer, from `replied` to `sent`. */
+    int sent, replied, renewals;         /* These count commands. */
+    int started, ended, failed;          /* These count jobs. */
+    arl_ns bandwidth;                    /* This is in bytes per second, or 0 for no limit. */
+    arl_ns latency;                      /* The delay of each reply. */
+    arl_ns link_free_at;                 /* When the link has transferred all commands. */
+    int rate_limit;                      /* This is in commands per second, or 0 for no limit. */
+    int admitted;                        /* The number of commands that have arrived in `second`. */
+    arl_ns second;                       /* This is in whole seconds. */
+    enum arl_outcome error;              /* The error reply to every command, or ARL_EXECUTED for none. */
+    bool executes;                       /* The server executes a TRY despite that error. */
+    int scripts;                         /* The number of scripts that were executed and reported. */
 };
 
 /* ---- the link and the server ---- */
@@ -50,7 +50,7 @@ struct rig {
 static struct server_answer execute(struct job *job, const struct arl_command *command, arl_ns at)
 {
     bool held = job->expires_at > at;
-    if (command->token == NULL) /* the term is old; the value means nothing to a script */
+    if (command->token == NULL) /* TERM gets the age of an old term, and a script ignores the value. */
         return (struct server_answer){ARL_EXECUTED, HOUR / ARL_MS};
     if (command->verb == ARL_TRY || (command->verb == ARL_RENEW && held)) {
         job->expires_at = arl_ns_max(job->expires_at, at + command->ttl);
@@ -121,7 +121,7 @@ static void take_event(struct rig *rig, const struct arl_event *event)
     }
 }
 
-/* Handles all outputs; returns when (ns) the engine wants a tick. */
+/* Handles all outputs; returns when the engine wants a tick. */
 static arl_ns settle(struct rig *rig)
 {
     struct arl_output out;
@@ -220,8 +220,8 @@ static void extensions_on_a_slow_link(struct rig *rig)
     expect_at_most(rig, JUDGE_LIVENESS, rig->failed, 0, "locks were lost or not extended on a slow link");
 }
 
-/* A renewal cannot overtake a script that was written, so flow control must weigh scripts by their size. The lease
- * lasts as long as the transfer of 12.5 of the largest scripts: 1.5 s at 100 kB/s. */
+/* A renewal cannot overtake a script that was written, so flow control must weigh scripts by their size.
+ * The lease lasts as long as the transfer of 12.5 of the largest scripts: 1.5 s at 100 kB/s. */
 static void scripts_on_a_slow_link(struct rig *rig)
 {
     static const char body[SCRIPT_BYTES_MAX];
@@ -243,11 +243,11 @@ static void scripts_on_a_slow_link(struct rig *rig)
     expect_at_most(rig, JUDGE_LIVENESS, BURST - rig->scripts, 0, "scripts are unfinished on a slow link");
 }
 
-/* The opposite case: flow control must not starve a link that is only long, or becomes so in a burst. */
+/* Flow control must not throttle a link that only has a high latency, or gets one during a burst. */
 static void long_link(struct rig *rig)
 {
     bool changes = dice_chance(&rig->sim->dice, 50);
-    start_jobs(rig, 1, ARL_SECOND, false); /* a short lease makes the window sensitive to delay */
+    start_jobs(rig, 1, ARL_SECOND, false); /* A short lease makes the window sensitive to delay. */
     if (changes)
         (void)settle(rig);
     else
@@ -275,7 +275,7 @@ static void rate_limiter(struct rig *rig)
     expect_at_most(rig, JUDGE_LIVENESS, keys_left(rig), 0, "keys are left behind a rate limiter");
 }
 
-/* Every release is refused for a while. */
+/* Every release gets an error reply for a while. */
 static void busy_server(struct rig *rig)
 {
     const int seconds = 5 + dice_below(&rig->sim->dice, 60);
@@ -295,7 +295,7 @@ static void busy_server(struct rig *rig)
     expect_at_most(rig, JUDGE_WIRE, rig->sent - sent, expire ? 0 : 2 * jobs, "releases after the recovery");
 }
 
-/* A proxy fails each command. The last ones have set their keys all the same. */
+/* A proxy fails each command, but the last commands have set their keys nevertheless. */
 static void failing_proxy(struct rig *rig)
 {
     rig->error = ARL_OUTCOME_UNKNOWN;

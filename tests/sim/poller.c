@@ -116,7 +116,7 @@ void poller_disconnect(struct sim *sim, struct poller *poller)
 {
     if (poller->conn == NULL)
         return;
-    NOTE(sim, "f%d: its connection is cut", poller->index);
+    NOTE(sim, "f%d: disconnected", poller->index);
     net_close(sim, poller->conn);
     poller->conn = NULL;
     think(sim, poller);

@@ -1,5 +1,5 @@
 #!/bin/sh
-# releases.sh FOLDER COMMIT...: extracts the core of each earlier release into FOLDER/<7 digits of the commit>, with a
+# releases.sh FOLDER COMMIT...: extracts the engine of each earlier release into FOLDER/<7 digits of the commit>, with a
 # names.h that renames its functions. FOLDER is two levels below the project. Fails without the git history.
 set -e
 mkdir -p "$1"

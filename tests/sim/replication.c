@@ -7,7 +7,7 @@ uint32_t replication_new_id(struct sim *sim)
 
 /* ---- streams ---- */
 
-/* From when on (ns) the host and its primary reach each other. */
+/* Returns the time from which the host and its primary can reach each other. */
 static arl_ns reachable_at(const struct sim *sim, const struct host *host)
 {
     arl_ns own = host->partitioned_until, other = host->follows->partitioned_until;

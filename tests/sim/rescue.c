@@ -1,6 +1,6 @@
 #include "sim.h"
 
-/* As in src/rescue/attempt.c. */
+/* These values are those of src/rescue/attempt.c. */
 #define REPLY_TIMEOUT (2 * ARL_SECOND)
 #define MIN_WAIT_TIMEOUT (500 * ARL_MS)
 #define NO_VALUE (-1)

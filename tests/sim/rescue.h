@@ -7,17 +7,19 @@
 struct task;
 
 struct rescue {
-    bool allowed;    /* the session has had a lock connection */
-    int primary;     /* the server of the latest one */
-    arl_ns check_at; /* ns, local, or ARL_NEVER; in the past during an attempt */
+    bool allowed; /* The session has had a lock connection. */
+    int primary;  /* The server of the latest lock connection. */
+    /* The local time of the next check, or ARL_NEVER. It is in the past during an attempt. */
+    arl_ns check_at;
     struct alarm check, connect, timeout;
-    arl_ns hindered_until; /* ns, true: the end of the latest failed attempt or period without coverage */
+    /* The end of the latest failed attempt, or of the latest period in which the thread was not allowed. */
+    arl_ns hindered_until;
 
-    bool attempting; /* the remaining fields describe this attempt */
+    bool attempting; /* An attempt is in progress, which the remaining fields describe. */
     bool failed;
-    arl_ns began_at;      /* ns, true */
-    arl_ns reply_timeout; /* ns */
-    struct conn *conn;    /* NULL while it connects */
+    arl_ns began_at;      /* When the attempt began. */
+    arl_ns reply_timeout; /* How long the attempt waits for its next step. */
+    struct conn *conn;    /* This is NULL while the thread connects. */
     int unanswered;
     struct message positive[KEYS_MAX];
     int positive_count;
@@ -26,8 +28,9 @@ struct rescue {
 
 void rescue_start(struct process *process);
 
-/* The lock connection has opened, or is replaced by another: see src/python/rescuing.c. */
+/* Enables the thread once the lock connection has opened, as src/python/rescuing.c does. */
 void rescue_allow(struct sim *sim, struct process *process);
+/* Disables the thread and discards its attempt when the lock connection is replaced. */
 void rescue_forbid(struct sim *sim, struct process *process);
 
 /* Schedules a check for a hold that has just begun, as src/python/acquire.c does. */

@@ -7,7 +7,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* So many seeds are taken at a time. */
+/* A worker takes this many seeds at a time. */
 #define BLOCK 32
 
 double runner_seconds(void)
@@ -17,7 +17,7 @@ double runner_seconds(void)
     return (double)now.tv_sec + (double)now.tv_nsec / 1e9;
 }
 
-/* What kind of schedule a seed is: the same whichever other seeds are run. */
+/* Returns the kind of a seed's schedule, which does not depend on the other seeds that are run. */
 static enum kind kind_of(const struct options *options, uint64_t seed)
 {
     bool safe = options->kinds >> KIND_SAFE & 1, unsafe = options->kinds >> KIND_UNSAFE & 1;
@@ -57,7 +57,7 @@ static void run_seed(struct sim *sim, const struct options *options, struct tota
         count_failover(sim, totals);
 }
 
-/* Takes seeds, a block at a time, until there are enough. What is taken is run, so that no seed is left out. */
+/* Runs blocks of seeds until there are enough. A block is always finished, so that no seed is left out. */
 static void work(const struct options *options, struct totals *totals)
 {
     double until = runner_seconds() + options->seconds;
@@ -97,7 +97,7 @@ static void print_totals(const struct options *options, struct totals *totals, d
            (unsigned long long)options->first, (unsigned long long)totals->next - 1, totals->schedules,
            totals->counted, seconds, (double)totals->counted * 60 / seconds);
     printf("%ld acquisitions, %ld leases by the server's queue, %ld faults, %ld of them blocked loops; "
-           "%ld renewals by standbys, %ld scripts, %ld late ticks\n",
+           "%ld renewals by watchdogs, %ld scripts, %ld late ticks\n",
            totals->acquisitions, totals->queued, totals->faults, totals->stalls, totals->watchdog_renewals,
            totals->scripts, totals->late_ticks);
     if (!options->trace)
@@ -106,11 +106,11 @@ static void print_totals(const struct options *options, struct totals *totals, d
         print_failovers(totals);
     for (int judge = JUDGE_NONE + 1; judge < JUDGES; judge++) {
         if (totals->found[judge] > 0)
-            printf("judge %s: %ld findings\n", sim_judge_name((enum judge)judge), totals->found[judge]);
+            printf("judge %s: %ld violations\n", sim_judge_name((enum judge)judge), totals->found[judge]);
     }
 }
 
-/* The others work while this one waits for them. 0, or 2 where one of them crashed. */
+/* Waits for the workers. Returns 0, or 2 if one of them has crashed. */
 static int wait_for_all(int workers)
 {
     int code = 0;

@@ -1,4 +1,5 @@
-/* crew.h - many schedules at once: a process for each core, which share one row of seeds and one tally. */
+/* runner.h - runs many schedules in parallel. The worker processes share one sequence of seeds and one set
+ * of totals. */
 #ifndef SIM_RUNNER_H
 #define SIM_RUNNER_H
 
@@ -11,26 +12,26 @@ struct options {
     long count;
     double seconds;
     int jobs;
-    unsigned judges; /* who judges: bits of enum judge */
-    unsigned kinds;  /* bits of enum kind */
+    unsigned judges; /* The enabled checkers, as bits of enum judge. */
+    unsigned kinds;  /* The enabled kinds of schedule, as bits of enum kind. */
     bool keep_going;
     bool trace;
 };
 
 struct totals {
-    atomic_ullong next; /* the first seed that nobody has taken */
+    atomic_ullong next; /* The first seed that no worker has taken. */
     atomic_long schedules, counted, acquisitions, faults, stalls, watchdog_renewals, queued, scripts,
         late_ticks;
-    atomic_long failovers[CONTROLS], overlaps[CONTROLS]; /* schedules */
-    atomic_long seen[SEEN_KINDS];                        /* schedules */
+    atomic_long failovers[CONTROLS], overlaps[CONTROLS]; /* These count schedules. */
+    atomic_long seen[SEEN_KINDS];                        /* These count schedules. */
     atomic_long found[JUDGES];
     atomic_bool stop;
 };
 
 double runner_seconds(void);
 
-/* Runs what the options ask for and prints the totals. Exit code: 0, 1 where a judge found something, 2 where
- * it could not be run. */
+/* Runs the schedules and prints the totals. Returns the exit status: 0 on success, 1 after a violation, or
+ * 2 if the schedules could not be run. */
 int runner_run(const struct options *options);
 
 #endif

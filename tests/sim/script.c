@@ -2,7 +2,7 @@
 
 #include <string.h>
 
-/* A body begins and ends with the script's index, so that a wrong or incomplete copy shows. */
+/* A body begins and ends with the script's index, so that a wrong or incomplete copy is detected. */
 #define MARK_BYTES sizeof(int)
 
 static void submit(struct sim *sim, struct process *process)
@@ -49,7 +49,7 @@ void script_start(struct sim *sim, struct process *process)
                    sim->now + dice_between(&sim->dice, 0, sim->plan.script_interval));
 }
 
-/* The record of what was submitted; NULL if the engine has changed it. */
+/* Returns the record of the submitted script, or NULL if the engine has changed the script. */
 static struct script *find(struct sim *sim, const struct process *process, const struct arl_script *written)
 {
     int index;
@@ -75,7 +75,7 @@ void script_write(struct sim *sim, struct process *process, const struct arl_com
         .script = script,
         .command = {.verb = ARL_SCRIPT, .with_text = command->with_text, .script = script->number}};
     NOTE(sim, "p%d: writes script %d%s", process->index, (int)(script - sim->scripts.all),
-         command->with_text ? " whole" : "");
+         command->with_text ? " with text" : "");
     judge_script_written(sim, script, command->with_text);
     if (process->conn != NULL)
         process_write(sim, process, &message);

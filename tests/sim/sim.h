@@ -1,9 +1,12 @@
-/* sim.h - one schedule: a fleet of engines, foreign pollers, a server and the network between them.
+/* sim.h - one schedule, in which several engines and polling clients use a server over a network.
  *
- * Everything follows from a 64-bit seed. What a schedule is made of has a file each: plan, clock, agenda and
- * dice; server and net; process (an engine, its loop and its connection), task (a user of it), script,
- * standby, rescue, poller; fault; ledger (every token and what became of it); judge_*; coverage. Failover schedules add
- * node, replication and failover. */
+ *  A 64-bit seed determines everything. Each part has its own file: plan, clock, agenda and dice; server
+ * and net; process, task, script, watchdog, rescue and poller; fault; and ledger, judge_* and coverage.
+ * Failover schedules add node, replication and failover.
+ *
+ *  In all these files, K is a lock's key and Q is its queue. Times and durations are in nanoseconds. A
+ * time is true time, which is the server's, unless it is called local, which means on the clock of a
+ * process. */
 #ifndef SIM_SIM_H
 #define SIM_SIM_H
 
@@ -26,27 +29,30 @@
 struct sim {
     uint64_t seed;
     enum kind kind;
-    arl_ns now; /* ns: true time, which is the server's */
+    arl_ns now; /* The current true time. */
     struct agenda agenda;
     struct dice dice;
     struct plan plan;
     struct server server;
-    struct server old_primary; /* the master before it, which some processes take for the master still */
-    bool old_primary_rejects;  /* it has no replica, and min-replicas-to-write is set */
-    int latest_primary; /* how many there were before this one; in a failover schedule, the primary's index */
-    struct alarm expiry;      /* the next key of the server's ends */
-    arl_ns silent_until;      /* ns: until then the server executes nothing; its clock goes on */
-    arl_ns refuses_until;     /* ns: until then it answers everything with .. */
-    arl_ns backoff_until;     /* ns: until then somebody may still pause for that */
-    enum arl_outcome refusal; /* .. this error */
-    int rate_limit;           /* .. except so many commands in each second, .. */
-    int admitted;             /* .. of which so many came .. */
-    arl_ns admitted_in;       /* .. in this second */
-    char key_names[KEYS_MAX][KEY_LENGTH_MAX + 1]; /* "k0", "k1", .., padded to the plan's length */
-    struct replication replication;               /* replaces `server` and `former` in a failover schedule */
-    arl_ns primary_since; /* ns: when its primary last changed or lost data; 0: never */
+    struct server old_primary; /* The previous primary, which some processes may still use. */
+    /* It rejects commands, because it has no replica and min-replicas-to-write is set. */
+    bool old_primary_rejects;
+    /* The number of failovers so far. In a failover schedule, it is the index of the primary's host. */
+    int latest_primary;
+    struct alarm expiry;      /* This fires when the server's next key expires. */
+    arl_ns silent_until;      /* Until then, the server executes nothing, but its clock runs. */
+    arl_ns refuses_until;     /* Until then, the server replies with `refusal`. */
+    arl_ns backoff_until;     /* Until then, an engine may still back off after those replies. */
+    enum arl_outcome refusal; /* The error with which the server replies. */
+    int rate_limit;           /* The number of commands per second that it executes nevertheless. */
+    int admitted;             /* The number of commands that have arrived in the second `admitted_in`. */
+    arl_ns admitted_in;       /* This is in whole seconds. */
+    /* The names are "k0", "k1" and so on, padded to the plan's key length. */
+    char key_names[KEYS_MAX][KEY_LENGTH_MAX + 1];
+    struct replication replication; /* This replaces `server` and `old_primary` in a failover schedule. */
+    arl_ns primary_since;           /* When the primary last changed or lost data, or 0. */
     bool seen[SEEN_KINDS];
-    bool overlapped; /* two holders had one key */
+    bool overlapped; /* A key has had two holders. */
     struct net net;
     struct process processes[PROCESSES_MAX];
     struct poller pollers[POLLERS_MAX];
@@ -54,59 +60,59 @@ struct sim {
     struct scripts scripts;
     struct faults faults;
     struct key_record records[KEYS_MAX];
-    struct alarm end;   /* faults stop, nothing new begins */
-    struct alarm bound; /* by then all must be over */
-    bool ending;        /* the former has rung */
+    struct alarm end;   /* This fires when faults and new acquires stop. */
+    struct alarm bound; /* This fires when everything must have finished. */
+    bool ending;        /* The alarm `end` has fired. */
     bool tracing;
-    unsigned judges;         /* who judges: bits of enum judge; the others are not heard */
-    enum judge failed_judge; /* who found something; JUDGE_NONE */
-    bool stopped;            /* it cannot go on, whoever judges */
-    int acquisitions;        /* leases that a task of ours got */
-    int queued;              /* leases that the server's queue gave */
-    int faults_happened;     /* that found something to disturb */
-    int stalls;              /* loops that were blocked */
-    int late_ticks;          /* after a loop was blocked twice */
-    int watchdog_renewals;   /* renewals of the standbys' */
-    uint64_t sets;           /* of new tokens so far: the register's numbers */
-    long steps;              /* alarms that rang */
+    unsigned judges;         /* The enabled checkers, as bits of enum judge. */
+    enum judge failed_judge; /* The checker that has found a violation, or JUDGE_NONE. */
+    bool stopped;            /* The schedule cannot continue, whichever checkers are enabled. */
+    int acquisitions;        /* The number of holds that tasks have begun. */
+    int queued;              /* The number of grants by the server's queue. */
+    int faults_happened;     /* The number of faults that had something to affect. */
+    int stalls;              /* The number of times that a loop was blocked. */
+    int late_ticks;          /* The number of ticks after a loop was blocked twice in a row. */
+    int watchdog_renewals;   /* The number of renewals by watchdog threads. */
+    uint64_t sets;           /* How often a key was set to a token, which yields the fencing tokens. */
+    long steps;              /* The number of alarms that have fired. */
 };
 
-/* Runs the schedule of a seed. 0, or 1 where a judge found something (sim->guilty, and it was printed).
- * `sim` is zeroed before the first schedule and used again for each. */
+/* Runs the schedule of a seed. Returns 0, or 1 after it has printed a violation and set sim->failed_judge.
+ * Zero `sim` before the first schedule, and reuse it for the others. */
 int sim_run(struct sim *sim, uint64_t seed, enum kind kind, bool brief);
 
-/* Enough of everything, for it to count? */
+/* Returns whether the schedule had enough acquisitions and faults to count. */
 bool sim_counts(const struct sim *sim);
 
-/* Gives back the memory that is kept between schedules. */
+/* Frees the memory that is kept between schedules. */
 void sim_free(struct sim *sim);
 
-/* The latest primary. */
+/* Returns the latest primary. */
 struct server *sim_primary(struct sim *sim);
 
-/* The server that a connection leads to; what arrives late for a still older master comes to the former one. / It
- * executes a command. */
+/* Returns the server of a connection. Late commands for any earlier primary go to `old_primary`. */
 struct server *sim_server_of(struct sim *sim, const struct conn *conn);
+/* Executes a command on this server, without faults. */
 struct server_answer sim_execute_on(struct sim *sim, struct server *server,
                                     const struct server_command *command);
 
-/* The same, or an error comes instead. */
+/* Executes a command that has arrived on the connection, unless a fault replaces the reply with an error. */
 struct server_answer sim_execute(struct sim *sim, struct conn *conn, const struct message *message);
 
-/* The server's keys were changed without a command: time will end them all the same. */
+/* Schedules the next expiry. Call it after changing the server's keys without a command. */
 void sim_arm_expiry(struct sim *sim);
 
-/* The order in this key's queue, or a push about it, is lost. */
+/* Records that the order of this key's queue, or a push about the key, was lost. */
 void sim_disturb_key(struct sim *sim, int key);
 
-/* A judge found something: the first one that is heard is printed and ends the schedule. */
+/* Reports a violation. The first one of an enabled checker is printed and ends the schedule. */
 void sim_violation(struct sim *sim, enum judge judge, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
-/* The schedule would never end: the judge of liveness found that, and nobody goes on. */
+/* Stops a schedule that would never end, and reports that as a violation of liveness. */
 void sim_stop(struct sim *sim, const char *why, int process);
 
-/* One line of the trace: the time, and what happened. */
+/* Prints one line of the trace, after the current time. */
 void sim_note(const struct sim *sim, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 #define NOTE(sim, ...)                                                                                       \

@@ -1,4 +1,5 @@
-/* task.h - a user of an engine: acquires, holds, writes to what the lock protects, leaves; again and again. */
+/* task.h - a user of an engine, which repeatedly acquires a lock, writes to the protected resource and
+ * releases the lock. */
 #ifndef SIM_TASK_H
 #define SIM_TASK_H
 
@@ -7,36 +8,39 @@
 
 struct process;
 
-/* How far its acquire and its hold have come, by the events that it got. */
+/* The stage is the progress of an acquire and its hold, according to the events that the task has
+ * received. */
 enum stage {
-    STAGE_IDLE, /* it has no handle */
+    STAGE_IDLE, /* The task has no handle. */
     STAGE_WAITING,
-    STAGE_GRANTED, /* it has not run since: it is to confirm */
+    STAGE_GRANTED, /* The task has not run since the grant, and must still confirm it. */
     STAGE_HELD,
     STAGE_RELEASING,
     STAGE_ENDED
 };
 
-/* What judge_deadline.c notes about an acquire. The engine may know less than `maybe_*` suggest. */
+/* judge_deadline.c keeps this record of an acquire. The engine may know less than `maybe_*` suggest. */
 struct wait_record {
-    bool maybe_taken;  /* K had a local holder, or there was a reply or a push about it */
-    bool maybe_failed; /* a connection attempt or a command about K has failed during the call */
-    bool applies;      /* the engine certainly knows of a holder or of a failure */
-    bool in_outage;    /* at the call, the engine may have considered the server unavailable for K */
-    bool redirected;   /* a redirected command about K was unanswered during the call */
-    arl_ns deadline;   /* ns, local; for ARL_LIMIT_TIMEOUT */
-    arl_ns written_at; /* ns, true: the first TRY during the call; ARL_NEVER: there was none */
-    arl_ns expired_at; /* ns, local: the first tick at which the deadline applied and had passed; 0: none */
+    bool maybe_taken;  /* K had a local holder, or there was a reply or a push about it. */
+    bool maybe_failed; /* A connection attempt or a command about K has failed during the call. */
+    bool applies;    /* The deadline applies, because the engine certainly knows of a holder or a failure. */
+    bool in_outage;  /* At the call, the engine may have considered the server unavailable for K. */
+    bool redirected; /* A redirected command about K was unanswered during the call. */
+    arl_ns deadline; /* The local deadline, for ARL_LIMIT_TIMEOUT. */
+    arl_ns written_at; /* When the first TRY during the call was written, or ARL_NEVER. */
+    /* The local time of the first tick at which the deadline applied and had passed, or 0. */
+    arl_ns expired_at;
 };
 
-/* What judge_rescue.c notes about a hold. All times are in ns, and local. */
+/* judge_rescue.c keeps this record of a hold. All times are local. */
 struct rescue_record {
-    arl_ns not_before;    /* until then a new lease is left to the loop */
-    arl_ns held_at;       /* when the acquire returned */
-    arl_ns late_reply_at; /* the latest reply to the watchdog thread that found the lease expired */
-    arl_ns attempted_at;  /* the latest attempt for which the lease was due */
-    arl_ns valid_until;   /* the end of the lease at that attempt */
-    arl_ns sent_at;       /* the latest renewal by the rescue thread */
+    arl_ns not_before; /* Until then, a new lease is left to the loop. */
+    arl_ns held_at;    /* When the acquire returned. */
+    /* The time of the latest reply to the watchdog thread that found the lease expired. */
+    arl_ns late_reply_at;
+    arl_ns attempted_at; /* The time of the latest attempt for which the lease was due. */
+    arl_ns valid_until;  /* The end of the lease at that attempt. */
+    arl_ns sent_at;      /* The time of the latest renewal by the rescue thread. */
 };
 
 struct task {
@@ -45,22 +49,22 @@ struct task {
     int key;
     enum stage stage;
     struct arl_handle *handle;
-    bool extending;             /* an extension was asked for and not answered */
-    uint8_t id[ARL_TOKEN_SIZE]; /* of its last grant */
-    bool lost;                  /* that hold has ended with a loss */
-    bool topped_up;             /* its lease needs no top-up after the grant */
-    arl_ns added_until; /* ns, true: K's expiry after the unanswered arl_extend_by calls; 0: there are none */
-    struct alarm next;  /* the task runs */
-    struct alarm cancel;    /* somebody cancels it */
-    arl_ns hold_until;      /* ns, true */
-    arl_ns asked_at;        /* ns, true: when it began to wait for the lock, or for its release */
-    uint32_t token;         /* number in the ledger of the lease that it was granted */
-    uint32_t token_to_keep; /* likewise: the standby has to keep it through this stall (judge_kept) */
-    arl_ns kept_until;      /* ns, local: .. but no longer than this */
-    arl_ns granted_at;      /* ns, local: of its last grant */
-    arl_ns at_most;         /* ns: how long it may hold; ARL_NEVER: no limit */
-    arl_ns ends_at;         /* ns, local: its time limit; ARL_NEVER: none is running */
-    bool reaches_limit;     /* its lease lasts until ends_at */
+    bool extending;             /* An extension is unanswered. */
+    uint8_t id[ARL_TOKEN_SIZE]; /* The token of its latest grant. */
+    bool lost;                  /* That hold has ended with a loss. */
+    bool topped_up;             /* Its lease needs no extension after the grant. */
+    arl_ns added_until;  /* K's expiry after the unanswered calls of arl_extend_by, or 0 if there are none. */
+    struct alarm next;   /* This fires when the task runs. */
+    struct alarm cancel; /* This fires when the task is cancelled. */
+    arl_ns hold_until;   /* When the task will end its hold. */
+    arl_ns asked_at;     /* When it began to wait for the lock, or for its release. */
+    uint32_t token;      /* The ledger's number for the token that it was granted. */
+    uint32_t token_to_keep; /* The token that the watchdog thread must keep during this stall (judge_kept). */
+    arl_ns kept_until;      /* The local time after which that token need not be kept. */
+    arl_ns granted_at;      /* The local time of its latest grant. */
+    arl_ns at_most;         /* The longest time for which it may hold the lock, or ARL_NEVER. */
+    arl_ns ends_at;         /* The local time of its limit, or ARL_NEVER if no limit is running. */
+    bool reaches_limit;     /* Its lease lasts until ends_at. */
     struct arl_acquire_options options;
     struct wait_record wait;
     struct rescue_record rescue;
@@ -68,22 +72,22 @@ struct task {
 
 void task_start(struct sim *sim, struct process *process, struct task *task, int index);
 
-/* Its process is gone, and the handle with it. */
+/* Resets a task whose process has died. */
 void task_forget(struct sim *sim, struct task *task);
 
-/* Faults have stopped: the hold at hand is not to last much longer. */
+/* Makes the current hold end soon, once the faults have stopped. */
 void task_shorten_hold(struct sim *sim, struct task *task);
 
-/* An event of its handle. */
+/* Handles an event of the task's handle. */
 void task_event(struct sim *sim, struct task *task, const struct arl_event *event);
 
-/* It runs now: it goes on with what it is at. */
+/* Runs the task's next step now. */
 void task_runs(struct sim *sim, struct task *task);
 
 /* Returns whether another task of its process waits for its key or holds it. */
 bool task_shares_key(const struct sim *sim, const struct task *task);
 
-/* It asks whether it holds; the answer is judged. */
+/* Asks the engine whether the task's lease is valid, checks the answer and returns it. */
 bool task_checks(struct sim *sim, struct task *task);
 
 #endif

@@ -5,8 +5,9 @@
 void watchdog_arm(struct sim *sim, struct process *process)
 {
     struct watchdog *watchdog = &process->watchdog;
+    /* The thread checks once it has connected. */
     if (watchdog->connect.place != 0)
-        return; /* it checks when that is done */
+        return;
     arl_ns due = process->core->overdue(process->engine, process_now(process), NULL);
     if (due == watchdog->due_at && watchdog->check.place != 0)
         return;
@@ -39,7 +40,7 @@ struct message watchdog_message_of(const struct sim *sim, const struct arl_comma
 static void renew(struct sim *sim, struct process *process, const struct arl_command *command)
 {
     const struct message message = watchdog_message_of(sim, command);
-    NOTE(sim, "p%d: its standby renews k%d token %u", process->index, message.command.key,
+    NOTE(sim, "p%d: its watchdog renews k%d token %u", process->index, message.command.key,
          message.command.token);
     judge_watchdog(sim, process, &message.command);
     judge_limit_written(sim, &message.command, true);
@@ -125,7 +126,7 @@ static void report(struct sim *sim, struct process *process, const struct messag
     judge_still_watched(sim, process, message->command.token);
 }
 
-/* With protection, a batch is reported when its TERM is answered. False until then. */
+/* With protection, a batch is reported when its TERM is answered. Returns false until then. */
 static bool collect(struct sim *sim, struct process *process, const struct message *message)
 {
     struct watchdog *watchdog = &process->watchdog;
@@ -145,7 +146,7 @@ static bool collect(struct sim *sim, struct process *process, const struct messa
 
 void watchdog_reply(struct sim *sim, struct process *process, const struct message *message)
 {
-    NOTE(sim, "p%d: its standby reads %s %lld, k%d token %u", process->index,
+    NOTE(sim, "p%d: its watchdog reads %s %lld, k%d token %u", process->index,
          judge_outcome_name(message->answer.outcome), (long long)message->answer.value, message->command.key,
          message->command.token);
     process->watchdog.hindered |= message->answer.outcome != ARL_EXECUTED;

@@ -1,5 +1,5 @@
-/* standby.h - the thread that renews for a blocked loop, over a connection of its own that exists only
- * meanwhile. A stopped process stops it too. What is to be renewed is the core's to say (arl_overdue). */
+/* watchdog.h - the model of the watchdog thread, which renews leases for a blocked loop over a temporary
+ * connection. It stops while its process is suspended. The engine decides what to renew (arl_overdue). */
 #ifndef SIM_WATCHDOG_H
 #define SIM_WATCHDOG_H
 
@@ -8,34 +8,35 @@
 struct process;
 
 struct watchdog {
-    struct alarm check;   /* it wakes */
-    struct alarm connect; /* its connection is made, or cannot be */
-    arl_ns due_at;        /* ns, local: something is overdue then */
+    struct alarm check;   /* This fires when the thread wakes. */
+    struct alarm connect; /* This fires when its connection attempt succeeds or fails. */
+    arl_ns due_at;        /* The local time at which a renewal becomes overdue. */
     struct conn *conn;
-    struct message replies[KEYS_MAX]; /* with protection: those that wait for their barrier */
+    struct message replies[KEYS_MAX]; /* With protection, these replies wait for their barrier. */
     int reply_count;
-    int64_t acknowledged;  /* the reply to WAIT */
-    bool hindered;         /* in this stall something kept it from its work */
-    arl_ns stall_began_at; /* ns, true: when this stall began */
+    int64_t acknowledged;  /* The reply to WAIT. */
+    bool hindered;         /* A fault has affected the thread during this stall. */
+    arl_ns stall_began_at; /* When this stall began. */
 };
 
 void watchdog_start(struct process *process);
 
-/* The time of its next check may have changed. */
+/* Schedules the thread's next check. Call it whenever that time may have changed. */
 void watchdog_arm(struct sim *sim, struct process *process);
 
-/* A reply arrived on its connection. */
+/* Handles a reply on the thread's connection. */
 void watchdog_reply(struct sim *sim, struct process *process, const struct message *message);
 
-/* Its connection is cut, if it has one. True where it had. */
+/* Breaks the thread's connection. Returns false if there is none. */
 bool watchdog_disconnect(struct sim *sim, struct process *process);
 
-/* Convert a renewal of this thread or the rescue thread to a message, and back. The command points to `id`. */
+/* Converts a renewal of this thread or the rescue thread to a message. */
 struct message watchdog_message_of(const struct sim *sim, const struct arl_command *command);
+/* Converts such a message back to a command, whose token points to `id`. */
 struct arl_command watchdog_command_of(struct sim *sim, const struct message *message,
                                        uint8_t id[ARL_TOKEN_SIZE]);
 
-/* The process is gone. */
+/* Stops the thread when its process dies. */
 void watchdog_stop(struct sim *sim, struct process *process);
 
 #endif
