@@ -101,6 +101,8 @@ bool judge_rescue_is_hindered(const struct sim *sim, const struct process *proce
 {
     const struct rescue *rescue = &process->rescue;
     arl_ns shortest = arl_ns_min(sim->plan.ttl, arl_ns_max(sim->plan.ttl / 3, 300 * ARL_MS));
+    if (sim->plan.short_limits)
+        shortest = MIN_TTL;
     if (plan_protects(&sim->plan))
         shortest = arl_ns_min(shortest, sim->plan.grace);
     return rescue->attempting && (rescue->failed || sim->now - rescue->began_at > shortest / 20);

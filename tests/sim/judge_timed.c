@@ -3,7 +3,8 @@
 #include "sim.h"
 
 #define LOSS_REPORTED_IN (4 * ARL_SECOND)
-#define DEL_SEEN_IN (500 * ARL_MS)
+/* A watcher's interval of 400 ms, two prompt messages of 50 ms, the clock's drift and the loop's delay. */
+#define DEL_SEEN_IN (510 * ARL_MS)
 #define HEARTBEAT_WITHIN (5100 * ARL_MS)
 #define LAST_ATTEMPT_WITHIN (40 * ARL_MS)
 #define EXTENSION_SEEN_IN (120 * ARL_MS) /* An extension this long before the limit must be noticed. */
