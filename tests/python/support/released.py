@@ -16,7 +16,7 @@ import pytest
 import redis.asyncio
 
 ROOT = Path(__file__).resolve().parents[3]
-# Each one changed what is stored on the server, or is the latest release. The newest is last.
+# Each one changed what is stored on the server, or is one of the latest releases. The newest is last.
 RELEASES = (
     "76dfc63",  # a UUID, polled
     "0649f82",  # the queue
@@ -26,6 +26,7 @@ RELEASES = (
     "4da7380",  # read-write locks, and the board of a large semaphore
     "ac6de78",  # at_least, and the second format of the term
     "d0a662c",  # version 0.5
+    "a0b2fe4",  # version 0.6
 )
 # The lock types of the releases from which a rolling upgrade is tested by default.
 EXPORTS = {
@@ -33,6 +34,7 @@ EXPORTS = {
     "4da7380": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
     "ac6de78": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
     "d0a662c": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
+    "a0b2fe4": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
 }
 
 
