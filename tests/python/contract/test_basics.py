@@ -173,7 +173,7 @@ async def test_bad_arguments_fail_at_construction_and_are_named(scene):
         ({"timeout": 5}, (TypeError, ValueError), "timeout"),  # together with a lease
         ({"on_lost": 5}, TypeError, "on_lost"),
         ({"on_lost": "cancel" if subject.threaded else "ignore"}, (TypeError, ValueError), "on_lost"),
-        ({"stall_limit": -1}, TypeError if subject.threaded else ValueError, "stall_limit"),
+        ({"stall_limit": -1}, ValueError, "stall_limit"),
         ({"blocking_timeuot": 1}, TypeError, "blocking_timeuot"),
         ({"name": None}, TypeError, "name|key"),
         ({"name": object()}, TypeError, "name|key"),

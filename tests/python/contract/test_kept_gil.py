@@ -102,6 +102,16 @@ def test_protection(any_server, replicas):
 
 
 @slow
+@with_scenes(SELECTED)
+async def test_stall_limit_applies(scenes):
+    holders = await enter_all(scenes, stall_limit=SHORT_LEASE)
+    keep_gil(2.5 * SHORT_LEASE)
+    for scene, holder in zip(scenes, holders, strict=True):
+        assert scene.counts("standby_renewals") > (0,)
+        await scene.leave_after_loss(holder)
+
+
+@slow
 @with_scenes([each for each in SELECTED if each.kind != "redisson"])
 async def test_at_most_still_applies(scenes):
     holders = await enter_all(scenes, at_most=STALL - 1)
