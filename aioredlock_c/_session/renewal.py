@@ -18,6 +18,7 @@ from .._log import log
 from .._transport.base import Route
 from .._transport.resp import ErrorReply, Link, pipeline, split
 from .connector import Connector
+from .rescue import Lookup
 from .term_key import term_command
 
 REPLY_TIMEOUT = 1.0  # seconds for a reply; also the delay before a concurrent connection attempt
@@ -73,7 +74,11 @@ async def renew_while_blocked(session: CoreSession) -> None:
         loop_runs = _ping_loop(session)
     except RuntimeError:  # the loop was closed just now
         return
-    connector = Connector(route, lambda: route.connect(**route.cached_credentials), lambda: REPLY_TIMEOUT)
+
+    async def connect() -> Link:
+        return await route.connect(Lookup(session, by_loop=False).answer, **route.cached_credentials)
+
+    connector = Connector(route, connect, lambda: REPLY_TIMEOUT)
     link: Link | None = None
     backoff = 0.0
     try:

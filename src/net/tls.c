@@ -14,7 +14,8 @@ enum {
     SSL_ERROR_WANT_READ = 2,
     SSL_ERROR_WANT_WRITE = 3,
     SSL_CTRL_SET_TLSEXT_HOSTNAME = 55,
-    SSL_CTRL_SET_MIN_PROTO_VERSION = 123
+    SSL_CTRL_SET_MIN_PROTO_VERSION = 123,
+    X509_V_ERR_APPLICATION_VERIFICATION = 50
 };
 
 #define EACH_FUNCTION(F)                                                                                     \
@@ -23,6 +24,7 @@ enum {
     F(void *, EVP_sha256, (void))                                                                            \
     F(int, X509_digest, (void *, void *, unsigned char *, unsigned *))                                       \
     F(void *, X509_STORE_CTX_get0_cert, (void *))                                                            \
+    F(void, X509_STORE_CTX_set_error, (void *, int))                                                         \
     F(void *, TLS_client_method, (void))                                                                     \
     F(void *, SSL_CTX_new, (void *))                                                                         \
     F(void, SSL_CTX_free, (void *))                                                                          \
@@ -39,6 +41,7 @@ enum {
     F(long, SSL_ctrl, (void *, int, long, const void *))                                                     \
     F(int, SSL_connect, (void *))                                                                            \
     F(void *, SSL_get_peer_cert_chain, (void *))                                                             \
+    F(long, SSL_get_verify_result, (void *))                                                                 \
     F(int, SSL_read, (void *, void *, int))                                                                  \
     F(int, SSL_write, (void *, const void *, int))                                                           \
     F(int, SSL_get_error, (void *, int))
@@ -57,22 +60,45 @@ static bool find_function(void *library, const char *name, void *place)
     return address != NULL;
 }
 
-/* The handle is never closed, because OpenSSL has handlers for the end of threads and of the process. */
-static bool find_openssl(struct openssl *openssl, const struct tls_settings *settings)
+/* Returns whether a library, which may be NULL, has all functions. */
+static bool find_functions(struct openssl *openssl, void *library)
 {
-    void *library = *settings->module ? dlopen(settings->module, RTLD_LAZY | RTLD_LOCAL | RTLD_NOLOAD)
-                                      : dlopen(NULL, RTLD_LAZY);
     bool found = library != NULL;
 
 #define FIND(result, name, parameters) found = found && find_function(library, #name, &openssl->name);
     EACH_FUNCTION(FIND)
+    return found;
+}
+
+/* Fills *openssl, and returns the library that has those functions, or NULL. The handles are never closed, because
+ * OpenSSL has handlers for the end of threads and of the process. */
+static void *open_openssl(struct openssl *openssl, const struct tls_settings *settings)
+{
+    void *library = *settings->module ? dlopen(settings->module, RTLD_LAZY | RTLD_LOCAL | RTLD_NOLOAD)
+                                      : dlopen(NULL, RTLD_LAZY);
+
+    if (find_functions(openssl, library) && openssl->OpenSSL_version_num() == settings->library_version)
+        return library;
+#ifdef __linux__ /* Python hides its copy, so load the one that `import ssl` loads in any other Python */
+    library = dlopen("libssl.so.3", RTLD_LAZY | RTLD_LOCAL);
+    if (find_functions(openssl, library))
+        return library;
+#endif
+    return NULL;
+}
+
+static bool find_openssl(struct openssl *openssl, const struct tls_settings *settings)
+{
+    void *library = open_openssl(openssl, settings);
+    bool is_usable = library != NULL;
+
 #ifndef __APPLE__ /* there, each library is bound to its own dependencies */
     /* If the process exports another OpenSSL, the calls inside this one would end up in a mixture of both. */
     const void *exported = dlsym(RTLD_DEFAULT, "CRYPTO_malloc");
-    found = found && (exported == NULL || exported == dlsym(library, "CRYPTO_malloc"));
+    is_usable = is_usable && (exported == NULL || exported == dlsym(library, "CRYPTO_malloc"));
 #endif
     (void)dlerror(); /* the application must not find our error */
-    return found && openssl->OpenSSL_version_num() == settings->library_version;
+    return is_usable;
 }
 
 /* ---- contexts ---- */
@@ -92,8 +118,11 @@ static int is_pinned(void *store, void *argument)
     void *certificate = openssl->X509_STORE_CTX_get0_cert(store);
     unsigned char digest[TLS_PIN_SIZE];
 
-    return certificate != NULL && openssl->X509_digest(certificate, openssl->EVP_sha256(), digest, NULL) &&
-           memcmp(digest, context->pin, TLS_PIN_SIZE) == 0;
+    if (certificate != NULL && openssl->X509_digest(certificate, openssl->EVP_sha256(), digest, NULL) &&
+        memcmp(digest, context->pin, TLS_PIN_SIZE) == 0)
+        return true;
+    openssl->X509_STORE_CTX_set_error(store, X509_V_ERR_APPLICATION_VERIFICATION); /* for tls_handshake */
+    return false;
 }
 
 /* Returns NULL, or the problem. */
@@ -124,7 +153,8 @@ struct tls_context *tls_context_new(const struct tls_settings *settings, const c
     if (context == NULL) {
         *problem = "there is no memory";
     } else if (!find_openssl(&context->openssl, settings)) {
-        *problem = "this build of Python does not share its OpenSSL, which TLS needs";
+        *problem =
+            "this build of Python does not share its OpenSSL, and the system has no usable libssl.so.3";
     } else {
         memcpy(context->pin, settings->pin, TLS_PIN_SIZE);
         strcpy(context->server_name, settings->server_name);
@@ -189,10 +219,13 @@ int tls_handshake(struct tls_stream *stream)
 {
     stream->openssl->ERR_clear_error();
     const int result = result_of(stream, stream->openssl->SSL_connect(stream->ssl));
-    if (result < 0)
+    if (result == NET_WANTS_READ || result == NET_WANTS_WRITE)
         return result;
+    if (stream->openssl->SSL_get_verify_result(stream->ssl) == X509_V_ERR_APPLICATION_VERIFICATION)
+        return NET_OTHER_CERTIFICATE;
     /* An anonymous cipher has no certificate, and so skips is_pinned. */
-    return stream->openssl->SSL_get_peer_cert_chain(stream->ssl) != NULL ? 0 : NET_FAILED;
+    return result > 0 && stream->openssl->SSL_get_peer_cert_chain(stream->ssl) != NULL ? 0
+                                                                                       : NET_HANDSHAKE_FAILED;
 }
 
 int tls_read(struct tls_stream *stream, char *bytes, int length)

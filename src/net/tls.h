@@ -1,7 +1,6 @@
-/* tls.h - a TLS client that trusts one certificate, on the OpenSSL that the process has already loaded.
+/* tls.h - a TLS client that trusts one certificate, on the OpenSSL that Python has already loaded.
  *
- * Nothing is linked, and no library is ever loaded: a second OpenSSL would occupy the name of one that the
- * application may need later. Not available on Windows. */
+ * Nothing is linked. On Linux, a Python that hides its OpenSSL gets the system's. Not available on Windows. */
 #ifndef NET_TLS_H
 #define NET_TLS_H
 
@@ -11,7 +10,13 @@
 #define TLS_PIN_SIZE 32 /* bytes of a SHA-256 digest */
 
 /* Why an operation has not succeeded. After the first two, repeat it when the socket is ready. */
-enum { NET_WANTS_READ = -1, NET_WANTS_WRITE = -2, NET_FAILED = -3 };
+enum {
+    NET_WANTS_READ = -1,
+    NET_WANTS_WRITE = -2,
+    NET_FAILED = -3,
+    NET_HANDSHAKE_FAILED = -4,
+    NET_OTHER_CERTIFICATE = -5
+};
 
 /* All pointers are borrowed for the call. An absent string is empty. */
 struct tls_settings {

@@ -1,6 +1,6 @@
 /* engine_calls.h - makes this layer call the engine under the engine lock (rescue/engine_lock.h).
  *
- * The rescue thread reads the queues and their holders, and changes leases and a counter. Every function that could
+ * The rescue thread reads the queues and their holders, and changes leases and its own records. Every function that could
  * race with that is listed here; tests/lint/test_engine_calls.py has the others. Between two calls, a lease may become
  * longer, and nothing else changes. The arguments are evaluated under the lock too. */
 #ifndef PYTHON_ENGINE_CALLS_H
@@ -19,6 +19,7 @@
 #define arl_verify(...) LOCKED(int, arl_verify(__VA_ARGS__))
 #define arl_confirm(...) LOCKED(bool, arl_confirm(__VA_ARGS__))
 #define arl_renewed(...) LOCKED(bool, arl_renewed(__VA_ARGS__))
+#define arl_lookup_began(...) LOCKED(uint64_t, arl_lookup_began(__VA_ARGS__))
 #define arl_connect_budget(...) LOCKED(arl_ns, arl_connect_budget(__VA_ARGS__))
 #define arl_overdue(...) LOCKED(arl_ns, arl_overdue(__VA_ARGS__))
 #define arl_remaining(...) LOCKED(arl_ns, arl_remaining(__VA_ARGS__))
@@ -29,9 +30,11 @@
 #define arl_disconnected(...) LOCKED_VOID(arl_disconnected(__VA_ARGS__))
 #define arl_end_at(...) LOCKED_VOID(arl_end_at(__VA_ARGS__))
 #define arl_get_status(...) LOCKED_VOID(arl_get_status(__VA_ARGS__))
+#define arl_lookup_answered(...) LOCKED_VOID(arl_lookup_answered(__VA_ARGS__))
 #define arl_push(...) LOCKED_VOID(arl_push(__VA_ARGS__))
 #define arl_redirect(...) LOCKED_VOID(arl_redirect(__VA_ARGS__))
 #define arl_refuse_renewed(...) LOCKED_VOID(arl_refuse_renewed(__VA_ARGS__))
+#define arl_resumed(...) LOCKED_VOID(arl_resumed(__VA_ARGS__))
 #define arl_tick_late(...) LOCKED_VOID(arl_tick_late(__VA_ARGS__))
 #define arl_unreachable(...) LOCKED_VOID(arl_unreachable(__VA_ARGS__))
 

@@ -27,65 +27,75 @@ static bool read_tls(PyObject *tls, struct tls_settings *out)
     return pin_size == TLS_PIN_SIZE;
 }
 
-/* Returns NULL, or the problem. */
-static const char *cover(struct session *s, const struct net_settings *peer, PyObject *setup, int setup_count)
-{
-    const struct rescue_settings settings = {.engine = s->engine,
-                                             .setup = bytes_of(setup),
-                                             .setup_count = setup_count,
-                                             .label = bytes_of(s->label),
-                                             .term_key = bytes_of(s->term_key),
-                                             .replicas = s->replicas,
-                                             .now = clock_now,
-                                             .precondition_of = precondition_of};
-    const char *problem = "the connection has closed";
-    struct arl_status status;
+/* The way to a server: a ServerAccess of _session/rescue.py, whose bytes it borrows. */
+struct access {
+    struct tls_settings tls;
+    struct net_settings peer; /* may point to `tls` */
+    struct rescue_settings settings;
+    PyObject *setup, *term_key; /* these back `settings` */
+};
 
+/* Returns false with an exception. */
+static bool read_access(PyObject *access, struct access *out)
+{
+    PyObject *path, *tls;
+
+    *out = (struct access){.settings = {.now = clock_now, .precondition_of = precondition_of}};
+    if (!PyArg_ParseTuple(access, "iSOSiS", &out->peer.socket, &path, &tls, &out->setup,
+                          &out->settings.setup_count, &out->term_key) ||
+        (tls != Py_None && !read_tls(tls, &out->tls)))
+        return false;
+    out->peer.path = PyBytes_AS_STRING(path);
+    out->peer.path_length = (size_t)PyBytes_GET_SIZE(path);
+    out->peer.tls = tls == Py_None ? NULL : &out->tls;
+    out->settings.setup = bytes_of(out->setup);
+    out->settings.term_key = bytes_of(out->term_key);
+    return true;
+}
+
+PyObject *rescuing_begin(PyObject *self, PyObject *tuple)
+{
+    GUARD;
+    struct session *s = SESSION(self);
+    const char *problem = "the session has closed";
+    struct arl_status status;
+    struct access access;
+
+    if (!read_access(tuple, &access))
+        return NULL;
+    access.settings.engine = s->engine;
+    access.settings.label = bytes_of(s->label);
+    access.settings.replicas = s->replicas;
     rescuing_end(s);
-    if (s->link.write == NULL || session_has_ended(s) ||
-        (s->rescue = rescue_target_new(&settings, peer, &problem)) == NULL)
-        return problem;
-    s->rescue_setup = Py_NewRef(setup);
+    if (session_has_ended(s) ||
+        (s->rescue = rescue_target_new(&access.settings, &access.peer, &problem)) == NULL)
+        return PyUnicode_FromString(problem);
+    s->rescue_setup = Py_NewRef(access.setup);
+    s->rescue_term_key = Py_NewRef(access.term_key);
     arl_get_status(s->engine, &status);
     if (status.held > 0)
         rescue_check_by(s->rescue, 0);
-    return NULL;
+    Py_RETURN_NONE;
 }
 
-/* Like `cover`, for a target that is never checked. */
-static const char *try_peer(const struct net_settings *peer)
+PyObject *rescuing_try(PyObject *Py_UNUSED(module), PyObject *args)
 {
-    const char *problem;
-    struct rescue_target *target =
-        rescue_target_new(&(struct rescue_settings){.engine = NULL}, peer, &problem);
+    static const uint8_t unused_token[ARL_TOKEN_SIZE];
+    struct arl_command renewal = {.verb = ARL_RENEW, .with_text = true, .token = unused_token, .ttl = ARL_MS};
+    const char *problem = NULL;
+    struct access access;
+    Py_ssize_t key_length;
+    PyObject *tuple;
 
-    if (target == NULL)
-        return problem;
-    rescue_target_del(target);
-    return NULL;
-}
-
-PyObject *rescuing_begin(PyObject *module, PyObject *args)
-{
-    GUARD;
-    struct module_state *state = PyModule_GetState(module);
-    struct tls_settings tls_settings;
-    PyObject *session, *path, *tls, *setup;
-    int socket, setup_count;
-
-    if (state_check(state) < 0 ||
-        !PyArg_ParseTuple(args, "OiSOSi:_allow_rescue", &session, &socket, &path, &tls, &setup,
-                          &setup_count) ||
-        (tls != Py_None && !read_tls(tls, &tls_settings)))
+    if (!PyArg_ParseTuple(args, "Oy#:_try_rescue", &tuple, &renewal.key, &key_length) ||
+        !read_access(tuple, &access))
         return NULL;
-    if (session != Py_None && !PyObject_TypeCheck(session, (PyTypeObject *)state->session_type))
-        return PyErr_Format(PyExc_TypeError, "expected a session or None");
-    const struct net_settings peer = {.socket = socket,
-                                      .path = PyBytes_AS_STRING(path),
-                                      .path_length = (size_t)PyBytes_GET_SIZE(path),
-                                      .tls = tls == Py_None ? NULL : &tls_settings};
-    return Py_BuildValue("z", session == Py_None ? try_peer(&peer)
-                                                 : cover(SESSION(session), &peer, setup, setup_count));
+    renewal.key_length = (size_t)key_length;
+    access.settings.trial = &renewal;
+    PyThreadState *thread = PyEval_SaveThread();
+    const enum arl_rescue_failure failure = rescue_try(&access.settings, &access.peer, &problem);
+    PyEval_RestoreThread(thread);
+    return Py_BuildValue("iz", (int)failure, problem);
 }
 
 void rescuing_end(struct session *s)
@@ -96,4 +106,5 @@ void rescuing_end(struct session *s)
     rescue_target_del(s->rescue);
     s->rescue = NULL;
     Py_CLEAR(s->rescue_setup);
+    Py_CLEAR(s->rescue_term_key);
 }

@@ -4,9 +4,13 @@
 
 #include "python/objects.h"
 
-/* _allow_rescue(session, socket, path, tls, setup, setup_count): replaces the session's target. Returns None, or the
- * text that says why the thread cannot serve it. If `session` is None, it only finds that out. */
-PyObject *rescuing_begin(PyObject *module, PyObject *args);
+/* Session._allow_rescue(access): replaces the session's target. Returns None, or the text that says why the thread
+ * cannot serve it. */
+PyObject *rescuing_begin(PyObject *session, PyObject *access);
+
+/* _try_rescue(access, key): sends a renewal of `key`, with a token that no lock has, as the thread would. Returns the
+ * enum arl_rescue_failure, and for ARL_RESCUE_NOT_COVERED a text as above. */
+PyObject *rescuing_try(PyObject *module, PyObject *args);
 
 /* Any thread with the GIL may call this. It runs no Python code, and has no effect without a target. */
 void rescuing_end(struct session *session);

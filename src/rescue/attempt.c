@@ -6,11 +6,13 @@
 #include <string.h>
 
 #include "rescue/engine_lock.h"
+#include "resp/outcome.h"
 #include "resp/parse.h"
 
 /* For the connection and for each reply. It leaves a default lease the time for a second attempt. */
 #define REPLY_TIMEOUT (2 * ARL_SECOND)
 #define MIN_WAIT_TIMEOUT (500 * ARL_MS) /* for replicas to acknowledge the renewals */
+#define TRIAL_POLL_MS 50                /* attempt_try looks at its timeout this often */
 #define NO_VALUE (-1) /* in place of an error reply or a missing one; negative for every verb */
 
 enum stage { CONNECTING, SETTING_UP, RENEWING, ENDED };
@@ -27,6 +29,7 @@ struct request {
 struct attempt {
     const struct rescue_settings *settings;
     enum stage stage;
+    enum arl_rescue_failure failure; /* the first one */
     struct net_connection connection;
     struct resp_reader *reader;
     struct resp_buffer output;
@@ -55,12 +58,28 @@ static void memory_release(void *ctx, void *block)
 
 static const struct resp_memory memory = {.alloc = memory_alloc, .release = memory_release};
 
+/* ---- failures ---- */
+
+static void note_failure(struct attempt *a, enum arl_rescue_failure failure)
+{
+    if (a->failure == ARL_RESCUE_NO_FAILURE)
+        a->failure = failure;
+}
+
+/* Ends an attempt that cannot continue. Unless more is known, its stage says what is missing. */
+static void give_up(struct attempt *a)
+{
+    if (a->stage != ENDED)
+        note_failure(a, a->stage == CONNECTING ? ARL_RESCUE_NO_CONNECTION : ARL_RESCUE_NO_REPLY);
+    a->stage = ENDED;
+}
+
 /* ---- commands; without memory, the attempt ends ---- */
 
 static void add_bytes(struct attempt *a, struct rescue_bytes bytes)
 {
     if (resp_reserve(&a->output, bytes.length) != 0) {
-        a->stage = ENDED;
+        give_up(a);
         return;
     }
     memcpy(a->output.data + a->output.length, bytes.data, bytes.length);
@@ -72,7 +91,7 @@ static void expect_reply(struct attempt *a, const struct arl_command *command)
     struct request *request = malloc(sizeof(*request) + command->key_length);
 
     if (request == NULL) {
-        a->stage = ENDED;
+        give_up(a);
         return;
     }
     *request = (struct request){.command = *command, .reply = NO_VALUE};
@@ -87,7 +106,7 @@ static void expect_reply(struct attempt *a, const struct arl_command *command)
 static void add_command(struct attempt *a, const struct arl_command *command)
 {
     if (resp_format(&a->output, command) != 0)
-        a->stage = ENDED;
+        give_up(a);
     expect_reply(a, command);
 }
 
@@ -109,6 +128,11 @@ static void begin_renewing(struct attempt *a)
     const struct rescue_settings *settings = a->settings;
 
     a->stage = RENEWING;
+    if (settings->trial != NULL) {
+        add_command(a, settings->trial);
+        a->unanswered = a->requests;
+        return;
+    }
     engine_lock();
     arl_rescue(settings->engine, settings->now(), add_renewal, a);
     const arl_ns wait = arl_ns_max(arl_replica_timeout(settings->engine), MIN_WAIT_TIMEOUT);
@@ -146,7 +170,7 @@ static int64_t value_of(enum arl_verb verb, const struct resp_reply *reply)
 static void on_setup_reply(struct attempt *a, int64_t value)
 {
     if (value < ARL_KEY_OURS) /* any reply but OK, because it was parsed like a reply to TRY */
-        a->stage = ENDED;
+        give_up(a);
     else if (--a->setup_replies == 0)
         begin_renewing(a);
 }
@@ -156,6 +180,8 @@ static void on_request_reply(struct attempt *a, int64_t value)
     struct request *request = a->unanswered;
 
     request->reply = value;
+    if (!arl_is_barrier(request->command.verb) && value < ARL_KEY_OURS)
+        note_failure(a, ARL_RESCUE_NOT_OURS);
     if (request->command.verb == ARL_WAIT)
         a->barrier.acknowledged = value;
     else if (request->command.verb == ARL_TERM)
@@ -176,8 +202,10 @@ static void take_replies(struct attempt *a, arl_ns now)
         if (item == RESP_MORE)
             return;
         a->progressed_at = now;
+        if (item == RESP_REPLY && reply.error != NULL)
+            note_failure(a, resp_rescue_failure(reply.error, reply.error_length));
         if (item != RESP_REPLY)
-            a->stage = ENDED;
+            give_up(a);
         else if (a->stage == SETTING_UP)
             on_setup_reply(a, value_of(verb, &reply));
         else
@@ -189,9 +217,12 @@ static void take_replies(struct attempt *a, arl_ns now)
 
 static int wait_or_end(struct attempt *a, int code)
 {
-    if (code == NET_FAILED)
-        a->stage = ENDED;
-    return code == NET_WANTS_READ ? POLLIN : POLLOUT;
+    if (code == NET_WANTS_READ || code == NET_WANTS_WRITE)
+        return code == NET_WANTS_READ ? POLLIN : POLLOUT;
+    if (code != NET_FAILED)
+        note_failure(a, code == NET_OTHER_CERTIFICATE ? ARL_RESCUE_CERTIFICATE : ARL_RESCUE_HANDSHAKE);
+    give_up(a);
+    return 0;
 }
 
 /* The credentials enter the output only after the TLS handshake (rule R5). */
@@ -218,7 +249,7 @@ static int read_some(struct attempt *a, arl_ns now)
     if (result < 0)
         return wait_or_end(a, result);
     if (resp_feed(a->reader, input, (size_t)result) != 0)
-        a->stage = ENDED;
+        give_up(a);
     take_replies(a, now);
     return POLLIN;
 }
@@ -280,24 +311,49 @@ short attempt_advance(struct attempt *a)
     int events = a->stage == CONNECTING ? establish(a, now) : read_some(a, now);
 
     events |= write_some(a);
-    return (short)(a->stage == ENDED || now - a->progressed_at > a->timeout ? 0 : events);
+    if (now - a->progressed_at > a->timeout)
+        give_up(a);
+    return (short)(a->stage == ENDED ? 0 : events);
 }
 
-bool attempt_deliver(const struct attempt *a)
+bool attempt_deliver(struct attempt *a)
 {
     const struct rescue_settings *settings = a->settings;
-    bool has_counted = false, is_allowed = true;
+    bool has_positive = false, has_counted = false, is_allowed = true;
 
     for (const struct request *each = a->requests; each != NULL; each = each->next) {
         /* Rule R1: no other reply reaches the engine. */
         const bool is_positive = each->reply >= ARL_KEY_OURS;
 
-        if (each->command.token != NULL && is_positive && is_allowed)
+        if (each->command.token != NULL && is_positive && is_allowed) {
+            has_positive = true;
             has_counted |= LOCKED(bool, arl_renewed(settings->engine, &each->command, ARL_EXECUTED,
                                                     each->reply, &a->barrier, settings->now()));
+        }
         is_allowed = each->command.verb != ARL_SCRIPT || is_positive;
     }
+    if (has_positive && !has_counted && settings->term_key.length > 0)
+        note_failure(a, ARL_RESCUE_UNCONFIRMED);
     return has_counted;
+}
+
+enum arl_rescue_failure attempt_failure(const struct attempt *a)
+{
+    return a->failure;
+}
+
+enum arl_rescue_failure attempt_try(const struct rescue_settings *settings, const struct net_peer *peer)
+{
+    struct attempt *a = attempt_new(settings, peer);
+    short events;
+
+    if (a == NULL)
+        return ARL_RESCUE_NO_CONNECTION;
+    while ((events = attempt_advance(a)) != 0)
+        (void)poll(&(struct pollfd){.fd = attempt_socket(a), .events = events}, 1, TRIAL_POLL_MS);
+    const enum arl_rescue_failure failure = a->failure;
+    attempt_del(a);
+    return failure;
 }
 
 int attempt_socket(const struct attempt *a)

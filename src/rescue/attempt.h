@@ -15,8 +15,9 @@ struct rescue_bytes {
 /* What an attempt needs to know about an engine. All pointers are borrowed, and the bytes do not change. */
 struct rescue_settings {
     struct arl_engine *engine;
-    struct rescue_bytes setup; /* AUTH and SELECT, as far as they are needed */
-    int setup_count;           /* the number of those commands, each of which replies OK */
+    const struct arl_command *trial; /* NULL, or without an engine the one renewal that is sent */
+    struct rescue_bytes setup;       /* AUTH and SELECT, as far as they are needed */
+    int setup_count;                 /* the number of those commands, each of which replies OK */
     struct rescue_bytes label,
         term_key;      /* as in struct resp_buffer; without protection, there is no term key */
     uint32_t replicas; /* as for arl_protect */
@@ -39,7 +40,13 @@ void attempt_del(struct attempt *attempt);
 short attempt_advance(struct attempt *attempt);
 
 /* Passes the positive replies of an attempt that has ended to the engine. Returns whether any of them has counted. */
-bool attempt_deliver(const struct attempt *attempt);
+bool attempt_deliver(struct attempt *attempt);
+
+/* Returns the first failure of an attempt whose replies have been delivered. */
+enum arl_rescue_failure attempt_failure(const struct attempt *attempt);
+
+/* Makes a whole attempt with `settings->trial`, and returns its failure. Unlike the other functions, it blocks. */
+enum arl_rescue_failure attempt_try(const struct rescue_settings *settings, const struct net_peer *peer);
 
 int attempt_socket(const struct attempt *attempt);
 

@@ -39,7 +39,7 @@ static inline int64_t engine_unlock_after(int64_t result)
 }
 
 /* These evaluate an expression under the lock. `type` is its integer type. */
-#define LOCKED(type, expression) (engine_lock(), (type)engine_unlock_after(expression))
+#define LOCKED(type, expression) (engine_lock(), (type)engine_unlock_after((int64_t)(expression)))
 #define LOCKED_VOID(expression) (engine_lock(), (expression), engine_unlock())
 
 #endif

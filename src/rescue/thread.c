@@ -81,7 +81,12 @@ static void sleep_until_changed(arl_ns timeout)
 
 static void end_attempt(struct rescue_target *target)
 {
-    rescuer.attempts -= target->attempt != NULL;
+    const struct rescue_settings *settings = &target->settings;
+
+    if (target->attempt == NULL)
+        return;
+    LOCKED_VOID(arl_rescue_ended(settings->engine, attempt_failure(target->attempt), settings->now()));
+    rescuer.attempts--;
     attempt_del(target->attempt);
     target->attempt = NULL;
 }
@@ -105,6 +110,8 @@ static arl_ns check(struct rescue_target *target)
     engine_unlock();
     if (is_due && (target->attempt = attempt_new(settings, target->peer)) != NULL)
         rescuer.attempts++;
+    else if (is_due)
+        LOCKED_VOID(arl_rescue_ended(settings->engine, ARL_RESCUE_NO_CONNECTION, now));
     return target->check_at - now;
 }
 
@@ -294,6 +301,17 @@ bool rescue_take_notice(struct rescue_target *target)
     return target->has_renewed && atomic_exchange(&target->has_renewed, false);
 }
 
+enum arl_rescue_failure rescue_try(const struct rescue_settings *settings, const struct net_settings *peer,
+                                   const char **problem)
+{
+    struct net_peer *server = net_peer_new(peer, problem);
+    const enum arl_rescue_failure failure =
+        server == NULL ? ARL_RESCUE_NOT_COVERED : attempt_try(settings, server);
+
+    net_peer_del(server);
+    return failure;
+}
+
 void rescue_pause(void)
 {
     if (rescuer.exiting)
@@ -348,6 +366,13 @@ bool rescue_take_notice(struct rescue_target *target)
 {
     (void)target;
     return false;
+}
+
+enum arl_rescue_failure rescue_try(const struct rescue_settings *settings, const struct net_settings *peer,
+                                   const char **problem)
+{
+    (void)rescue_target_new(settings, peer, problem);
+    return ARL_RESCUE_NOT_COVERED;
 }
 
 void rescue_init(void)

@@ -28,6 +28,11 @@ void rescue_check_by(struct rescue_target *target, arl_ns at);
 /* Returns whether the thread has renewed a lease of the target since the previous call. */
 bool rescue_take_notice(struct rescue_target *target);
 
+/* Makes one attempt with `settings->trial` on the calling thread, and returns its failure. This function alone waits
+ * for I/O, and may be called concurrently. For ARL_RESCUE_NOT_COVERED, it sets *problem like rescue_target_new. */
+enum arl_rescue_failure rescue_try(const struct rescue_settings *settings, const struct net_settings *peer,
+                                   const char **problem);
+
 /* Ends the thread and waits for it. Attempts continue after rescue_resume, which starts the thread if it has work. */
 void rescue_pause(void);
 void rescue_resume(void);

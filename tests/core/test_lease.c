@@ -89,7 +89,9 @@ static void the_watchdog_stops_at_the_stall_limit_and_at_expiry(void **state)
     arl_lease_begin(&lease, 0, 10 * ARL_SECOND, ARL_NEVER, 0);
     arl_lease_assign(&lease, 10 * ARL_SECOND, true, &dice, 0);
     assert_int_equal(arl_lease_overdue_at(&lease, ARL_NEVER, 0), 4898 * ARL_MS);
-    assert_int_equal(arl_lease_overdue_at(&lease, 4 * ARL_SECOND, 0), ARL_NEVER);
+    assert_int_equal(arl_lease_overdue_at(&lease, 4 * ARL_SECOND, 0),
+                     4898 * ARL_MS); /* the loop may run by then */
+    assert_int_equal(arl_lease_overdue_at(&lease, 4 * ARL_SECOND, 4898 * ARL_MS), ARL_NEVER);
     assert_int_equal(arl_lease_overdue_at(&lease, 0, 0), ARL_NEVER);
     assert_int_equal(arl_lease_overdue_at(&lease, ARL_NEVER, 10 * ARL_SECOND), ARL_NEVER);
     arl_lease_watchdog_sent(&lease, 5 * ARL_SECOND);

@@ -78,6 +78,8 @@ static void expect_attempts(enum server server, int until_ms, const char *expect
                                        (int)(batch[i].ttl / ARL_MS));
             assert_true(arl_renewed(world.engine, &batch[i], ARL_EXECUTED, 1, NULL, world.now));
         }
+        arl_rescue_ended(world.engine, server == HEALTHY ? ARL_RESCUE_NO_FAILURE : ARL_RESCUE_NO_CONNECTION,
+                         world.now);
     }
     world.now = time_of(until_ms);
     assert_string_equal(trace, expected);
@@ -199,7 +201,132 @@ static void rescues_end_at_the_stall_limit(void **state)
     expect_attempts(HEALTHY, 24000, "6564 t1 10000; 13129 t1 10000");
     assert_int_equal(remaining_ms(a), 0);
     expect_event("24000 A lost expired");
+    assert_int_equal(arl_why_not_rescued(a), ARL_RESCUE_STALLED);
 }
+
+/* ---- rule R4 ---- */
+
+static struct arl_handle *hold_without_a_connection(int stall_limit_ms)
+{
+    want.stall_limit = stall_limit_ms * ARL_MS;
+    struct arl_handle *handle = world_hold(&world, &want, "A");
+    arl_disconnected(world.engine, world.now);
+    return handle;
+}
+
+static void look_up(bool by_loop, bool same_server)
+{
+    arl_lookup_answered(world.engine, arl_lookup_began(world.engine, by_loop, world.now), same_server);
+}
+
+static void expect_loss(struct arl_handle *handle, enum arl_rescue_failure failure)
+{
+    assert_int_equal(remaining_ms(handle), 0);
+    assert_int_equal(arl_why_not_rescued(handle), failure);
+}
+
+static void stalls_do_not_add_up(void **state)
+{
+    (void)state;
+    struct arl_handle *a = hold_without_a_connection(8000);
+    expect_attempts(HEALTHY, 7000, "6564 t1 10000");
+    arl_tick(world.engine, world.now);
+    expect_attempts(HEALTHY, 14000, "13129 t1 10000");
+    arl_resumed(world.engine, world.now);
+    expect_attempts(HEALTHY, 21000, "19694 t1 10000");
+    look_up(true, true);
+    expect_attempts(HEALTHY, 28000, "26258 t1 10000");
+    look_up(false, true); /* the watchdog thread says nothing about the loop */
+    expect_attempts(HEALTHY, 40000, "");
+    expect_loss(a, ARL_RESCUE_STALLED);
+}
+
+static void stalls_do_not_add_up_for_the_watchdog_thread(void **state)
+{
+    (void)state;
+    hold_without_a_connection(4000);
+    world.now = time_of(3000);
+    arl_tick(world.engine, world.now);
+    assert_true(arl_overdue(world.engine, time_of(6999), NULL) <= time_of(6999));
+    assert_int_equal(arl_overdue(world.engine, time_of(7000), NULL), ARL_NEVER);
+}
+
+static void silent_lookups_count_as_one_stall(void **state)
+{
+    (void)state;
+    struct arl_handle *a = hold_without_a_connection(8000);
+    (void)arl_lookup_began(world.engine, true, world.now);
+    expect_attempts(HEALTHY, 12000, "6564 t1 10000");
+    (void)arl_lookup_began(world.engine, true, world.now);
+    expect_attempts(HEALTHY, 17000, "");
+    expect_loss(a, ARL_RESCUE_NO_ADDRESS);
+}
+
+static void a_move_stops_rescues_at_once(void **state)
+{
+    (void)state;
+    struct arl_handle *a = hold_without_a_connection(60000);
+    world.now = time_of(7000);
+    assert_true(arl_claim_rescue(world.engine, world.now) <= world.now);
+    look_up(false, false); /* while the rescue thread connects */
+    assert_int_equal(send_renewals(), 0);
+    expect_attempts(HEALTHY, 10000, "");
+    expect_loss(a, ARL_RESCUE_MOVED);
+}
+
+static void the_newest_lookup_decides(void **state)
+{
+    (void)state;
+    hold_without_a_connection(60000);
+    const uint64_t older = arl_lookup_began(world.engine, false, world.now);
+    look_up(true, false);
+    arl_lookup_answered(world.engine, older, true);
+    expect_attempts(HEALTHY, 7000, "");
+    look_up(true, true);
+    expect_attempts(HEALTHY, 9000, "7398 t1 10000");
+}
+
+static void a_connection_outdates_earlier_lookups(void **state)
+{
+    (void)state;
+    hold_without_a_connection(60000);
+    look_up(true, false);
+    const uint64_t pending = arl_lookup_began(world.engine, false, world.now);
+    arl_connected(world.engine, LISTENER, world.now);
+    arl_lookup_answered(world.engine, pending, false);
+    expect_attempts(HEALTHY, 7000, "6564 t1 10000");
+}
+
+/* ---- the reason for a loss ---- */
+
+static void a_loss_has_the_latest_failure(void **state)
+{
+    (void)state;
+    struct arl_handle *a = world_hold(&world, &want, "A");
+    expect_attempts(UNREACHABLE, 10000, "6564; 7398; 8231; 9064");
+    expect_loss(a, ARL_RESCUE_NO_CONNECTION);
+}
+
+static void a_failure_before_a_renewal_explains_no_loss(void **state)
+{
+    (void)state;
+    struct arl_handle *a = world_hold(&world, &want, "A");
+    expect_attempts(UNREACHABLE, 7000, "6564");
+    expect_attempts(HEALTHY, 8000, "7398 t1 10000");
+    world.now = time_of(20000); /* the process was suspended */
+    expect_loss(a, ARL_RESCUE_NO_FAILURE);
+}
+
+static void an_attempt_that_outlasts_the_lease_has_had_no_reply(void **state)
+{
+    (void)state;
+    struct arl_handle *a = world_hold(&world, &want, "A");
+    assert_true(arl_claim_rescue(world.engine, time_of(9000)) <= time_of(9000));
+    world.now = time_of(10000);
+    expect_loss(a, ARL_RESCUE_NO_REPLY);
+}
+
+/* ---- other limits ---- */
 
 static void a_stall_limit_of_zero_allows_no_rescue(void **state)
 {
@@ -294,6 +421,15 @@ int main(void)
         TEST(a_lease_causes_four_attempts),
         TEST(leases_share_their_attempts),
         TEST(rescues_end_at_the_stall_limit),
+        TEST(stalls_do_not_add_up),
+        TEST(stalls_do_not_add_up_for_the_watchdog_thread),
+        TEST(silent_lookups_count_as_one_stall),
+        TEST(a_move_stops_rescues_at_once),
+        TEST(the_newest_lookup_decides),
+        TEST(a_connection_outdates_earlier_lookups),
+        TEST(a_loss_has_the_latest_failure),
+        TEST(a_failure_before_a_renewal_explains_no_loss),
+        TEST(an_attempt_that_outlasts_the_lease_has_had_no_reply),
         TEST(a_stall_limit_of_zero_allows_no_rescue),
         TEST(rescues_end_at_the_time_limit),
         TEST(a_timed_lock_is_not_rescued),

@@ -220,11 +220,15 @@ static void keep_renewal(void *ctx, const struct arl_command *command, void *hol
     owner->rescued[i].token = memcpy(owner->rescued_tokens[i], command->token, ARL_TOKEN_SIZE);
 }
 
-/* Lets time pass without a tick. Then delivers a reply of the rescue thread, or begins an attempt. */
+/* Lets time pass without a tick. Then looks up the address, delivers a reply of the rescue thread, or begins an
+ * attempt. */
 static void rescue(struct owner *owner, unsigned lot)
 {
     owner->now += lot / 4 * (lot % 2 ? 150 : 5) * ARL_MS;
-    if (owner->rescued_count > 0) {
+    if (lot % 16 == 15) { /* the answer is to this lookup, or to the one before it */
+        const uint64_t lookup = arl_lookup_began(owner->engine, lot & 16, owner->now);
+        arl_lookup_answered(owner->engine, lookup - (lot & 32 ? 1 : 0), lot & 64);
+    } else if (owner->rescued_count > 0) {
         const struct arl_command *command = &owner->rescued[--owner->rescued_count];
         (void)arl_renewed(owner->engine, command, ARL_EXECUTED, command->verb == ARL_CHECK ? 5000 : 1,
                           &(struct arl_barrier_replies){1, lot & 2 ? 60000 : -1}, owner->now);

@@ -29,12 +29,12 @@ READ_ONLY = {
         "is_unresponsive",
         "key_holder",
     ),
-    *("replica_timeout", "silent_for", "state", "token", "verdict", "visit_errors"),
+    *("replica_timeout", "silent_for", "state", "token", "verdict", "visit_errors", "why_not_rescued"),
 }
 # These change only fields that the rescue thread does not use.
-OWN_FIELDS = {"disable_queue", "resumed", "set_limit"}
+OWN_FIELDS = {"disable_queue", "set_limit"}
 # The first three are passed to hold_drop, which takes the lock.
-NOT_CALLED = {"abandon", "drop", "withdraw", "claim_rescue", "rescue", "tick"}
+NOT_CALLED = {"abandon", "drop", "withdraw", "claim_rescue", "rescue", "rescue_ended", "tick"}
 
 
 def test_every_function_of_the_engine_is_classified_once():

@@ -34,7 +34,8 @@ struct core {
 
     /* Returns the local time until which the handle's lease is valid, or 0 if it has no lease. */
     arl_ns (*valid_until)(const struct arl_handle *handle);
-    /* Returns the local time at which the loop wrote its latest command that confirmed the lease. */
+    /* Returns the local time at which the loop wrote its latest command that confirmed the lease. Earlier
+     * releases count stall_limit from then. This is NULL for the current engine. */
     arl_ns (*last_confirmed_at)(const struct arl_handle *handle);
     /* Returns the token with which the engine waits for the key or holds it, or NULL. */
     const uint8_t *(*wanted_token)(const struct arl_engine *engine, const char *key);

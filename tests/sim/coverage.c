@@ -21,6 +21,11 @@ const char *coverage_name(enum seen seen)
         [SEEN_HAND_OFF_WITH_LIMIT] = "a local hand-off to a holder with a time limit",
         [SEEN_RESCUE] = "the rescue thread renews a lease while the GIL is kept",
         [SEEN_RESCUE_RETRY] = "the rescue thread repeats an attempt",
+        [SEEN_RESCUE_IN_SERIES] =
+            "the rescue thread renews a lease after stalls that add up to its stall_limit",
+        [SEEN_MOVE_WHILE_RUNNING] = "a process finds that its address has moved while its loop runs",
+        [SEEN_MOVE_IN_STALL] = "a process finds that its address has moved during a stall",
+        [SEEN_OUTDATED_LOOKUP] = "a late answer to a lookup contradicts a newer one",
         [SEEN_RESCUE_TO_LIMIT] = "the rescue thread renews a lock up to its time limit",
         [SEEN_RESCUE_AFTER_LOSS] = "the rescue thread delivers a positive reply after a loss",
         [SEEN_THREE_RENEWERS] = "all three threads have an unanswered renewal",

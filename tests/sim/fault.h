@@ -19,6 +19,7 @@ enum fault_kind {
     FAULT_UNRESPONSIVE,     /* A connection stops delivering data, but stays open. */
     FAULT_SERVER_PAUSE,     /* The server executes nothing for a while. */
     FAULT_UNREACHABLE,      /* A connection breaks, and reconnecting fails for a while. */
+    FAULT_CUT_OFF,          /* Only the rescue thread can connect for a while: see address.h. */
     FAULT_SLOW_CONNECT,     /* A connection breaks, and reconnecting is slow. */
     FAULT_DROP_CONNECTIONS, /* A connection breaks, and new ones break at their first command. */
     FAULT_REFUSE,           /* The server replies to every command with an error for a while. */

@@ -12,16 +12,11 @@ static arl_ns period_of(const struct sim *sim, const struct task *task)
     return task->options.renewed ? arl_ns_min(task->options.ttl, sim->plan.grace) : sim->plan.grace;
 }
 
-static arl_ns stall_limit_at(const struct task *task)
-{
-    return arl_ns_add(task->process->core->last_confirmed_at(task->handle), task->options.stall_limit);
-}
-
 /* Returns whether the task has a valid lease that may be renewed, with at most so many thirds left. */
 static bool is_due(const struct sim *sim, const struct task *task, int thirds)
 {
     arl_ns now = process_now(task->process), until = judge_valid_until(task);
-    return until > now && until < task->ends_at && now < stall_limit_at(task) &&
+    return until > now && until < task->ends_at && judge_may_rescue(task) &&
            (task->options.renewed || plan_protects(&sim->plan)) &&
            until - now <= period_of(sim, task) / 3 * thirds;
 }
@@ -72,14 +67,18 @@ void judge_rescue_written(struct sim *sim, struct task *task, const struct serve
 {
     const struct process *process = task->process;
     const struct token *token = ledger_token(&sim->ledger, command->token);
-    if (token->retired || judge_valid_holder(sim, command->token) != task || !is_due(sim, task, 2))
+    if (!judge_may_rescue(task))
+        sim_violation(sim, JUDGE_WIRE, "token %u is rescued %s", command->token,
+                      process->stall.has_moved ? "at a server that its client has left"
+                                               : "after its stall_limit");
+    else if (token->retired || judge_valid_holder(sim, command->token) != task || !is_due(sim, task, 2))
         sim_violation(sim, JUDGE_WIRE, "token %u is rescued, but is not due", command->token);
-    else if (process_now(process) > arl_ns_add(token->last_confirmed_at, task->options.stall_limit))
-        sim_violation(sim, JUDGE_WIRE, "token %u is rescued after its stall_limit", command->token);
     else if (!task->options.renewed && command->ttl > ARL_MS)
         sim_violation(sim, JUDGE_WIRE, "a rescue lengthens the timed lock of token %u", command->token);
     judge_limit_written(sim, command, false);
     task->rescue.sent_at = process_now(process);
+    sim->seen[SEEN_RESCUE_IN_SERIES] |=
+        process_now(process) > arl_ns_add(token->last_confirmed_at, task->options.stall_limit);
     sim->seen[SEEN_RESCUE_TO_LIMIT] |= command->ttl >= task->ends_at - process_now(process);
     const struct conn *watchdog = process->watchdog.conn;
     sim->seen[SEEN_THREE_RENEWERS] |=
@@ -117,7 +116,8 @@ static bool had_time(const struct sim *sim, const struct task *task, arl_ns unti
     arl_ns period = period_of(sim, task), replied_at = clock_shows(&process->clock, process->replied_at);
     arl_ns hindered_until = arl_ns_max(process->rescue.hindered_until, process->paused_until);
     return clock_shows(&process->clock, hindered_until) < until - period / 4 &&
-           task->rescue.held_at < until - period / 3 && task->rescue.late_reply_at < until - period / 2 &&
+           task->rescue.excluded_until < until - period / 4 && task->rescue.held_at < until - period / 3 &&
+           task->rescue.late_reply_at < until - period / 2 &&
            (replied_at <= task->granted_at || replied_at < until - period / 2);
 }
 
@@ -134,7 +134,8 @@ void judge_rescued(struct sim *sim, const struct process *process)
         arl_ns owed_until = task->options.renewed                ? task->ends_at
                             : task->token_to_keep == task->token ? task->kept_until
                                                                  : 0;
-        if (until < arl_ns_min(owed_until, stall_limit_at(task)) && had_time(sim, task, until))
+        if (until < arl_ns_min(owed_until, judge_stall_ends_at(task)) && !process->stall.has_moved &&
+            had_time(sim, task, until))
             sim_violation(sim, JUDGE_LIVENESS, "p%d.%d: the rescue thread did not keep token %u",
                           process->index, i, task->token);
     }

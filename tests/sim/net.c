@@ -293,7 +293,7 @@ struct conn *net_open(struct sim *sim, enum owner owner, struct process *process
                           .open = true,
                           .close_noticed.fire = on_close_noticed};
     if (owner == OWNER_RESCUE)
-        conn->primary = process->rescue.primary;
+        conn->primary = process->address.server;
     if (sim->plan.failover) {
         /* The watchdog thread often uses the same address as the loop, which may be outdated. */
         if (owner == OWNER_WATCHDOG && dice_chance(&sim->dice, 70))

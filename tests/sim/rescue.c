@@ -96,6 +96,8 @@ static void end_attempt(struct sim *sim, struct process *process)
         rescue->hindered_until = sim->now;
     for (int i = 0; i < rescue->positive_count; i++)
         deliver(sim, process, &rescue->positive[i]);
+    arl_rescue_ended(process->engine, rescue->failed ? ARL_RESCUE_NO_REPLY : ARL_RESCUE_NO_FAILURE,
+                     process_now(process));
     discard_attempt(sim, rescue);
     judge_settled(sim, process);
     watchdog_arm(sim, process);
@@ -202,7 +204,6 @@ void rescue_allow(struct sim *sim, struct process *process)
     if (process->core != &core_current || process->conn->relays || !sim->plan.rescues)
         return;
     rescue->allowed = true;
-    rescue->primary = process->conn->primary;
     rescue->check_at = ARL_NEVER;
     rescue->hindered_until = sim->now;
     arl_get_status(process->engine, &status);

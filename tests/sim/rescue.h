@@ -8,7 +8,6 @@ struct task;
 
 struct rescue {
     bool allowed; /* The session has had a lock connection. */
-    int primary;  /* The server of the latest lock connection. */
     /* The local time of the next check, or ARL_NEVER. It is in the past during an attempt. */
     arl_ns check_at;
     struct alarm check, connect, timeout;

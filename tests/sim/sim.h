@@ -1,7 +1,7 @@
 /* sim.h - one schedule, in which several engines and polling clients use a server over a network.
  *
  *  A 64-bit seed determines everything. Each part has its own file: plan, clock, agenda and dice; server
- * and net; process, task, script, watchdog, rescue and poller; fault; and ledger, judge_* and coverage.
+ * and net; process, task, script, watchdog, rescue, address and poller; fault; and ledger, judge_* and coverage.
  * Failover schedules add node, replication and failover.
  *
  *  In all these files, K is a lock's key and Q is its queue. Times and durations are in nanoseconds. A

@@ -34,8 +34,9 @@ struct wait_record {
 
 /* judge_rescue.c keeps this record of a hold. All times are local. */
 struct rescue_record {
-    arl_ns not_before; /* Until then, a new lease is left to the loop. */
-    arl_ns held_at;    /* When the acquire returned. */
+    arl_ns excluded_until; /* When rule R4 was last known to forbid a rescue. */
+    arl_ns not_before;     /* Until then, a new lease is left to the loop. */
+    arl_ns held_at;        /* When the acquire returned. */
     /* The time of the latest reply to the watchdog thread that found the lease expired. */
     arl_ns late_reply_at;
     arl_ns attempted_at; /* The time of the latest attempt for which the lease was due. */

@@ -78,6 +78,7 @@ static void on_check(struct sim *sim, struct alarm *alarm)
         arl_ns takes = dice_between(&sim->dice, 0, sim->plan.connect_time);
         arl_ns ttl = sim->plan.short_limits ? MIN_TTL : sim->plan.ttl;
         watchdog->hindered |= takes > ttl / 20 || process->unreachable_until > sim->now;
+        address_look_up(sim, process, OWNER_WATCHDOG);
         agenda_set(&sim->agenda, &watchdog->connect, sim->now + takes);
         return;
     }
@@ -89,8 +90,10 @@ static void on_connect(struct sim *sim, struct alarm *alarm)
     struct process *process = ALARM_OF(alarm, struct process, watchdog.connect);
     if (process->engine == NULL || process_defers(sim, process, alarm, OWNER_WATCHDOG))
         return;
-    if (process->unreachable_until > sim->now) {
+    if (process->unreachable_until > sim->now || address_is_cut_off(sim, process)) {
         process->watchdog.hindered = true;
+        if (dice_chance(&sim->dice, 10)) /* The real thread looks the address up for each attempt. */
+            address_look_up(sim, process, OWNER_WATCHDOG);
         agenda_set(&sim->agenda, alarm, sim->now + 20 * ARL_MS);
         return;
     }

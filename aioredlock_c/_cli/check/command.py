@@ -127,20 +127,35 @@ async def _protection_findings(database: Database, primaries: list[_CheckedPrima
     return [with_advice(limitation, advice) for limitation in limitations] or [advice]
 
 
-async def _renewal_finding(client: Redis, database: Database) -> Finding:
-    """Open a connection as a lock does, and ask whether the rescue thread could open another."""
-    route = route_of(client, client.connection_pool)
+async def _renewal_finding(client: Redis, scratch: Scratch) -> Finding:
+    """Open a connection as a lock does, and make one rescue beside it."""
+    route, database = route_of(client, client.connection_pool), scratch.database
     try:
-        link = await route.connect()
-    except (RedisError, OSError, NotImplementedError) as error:  # a relay has no connection
-        obstacle: str | None = f"no lock connection could be opened ({database.describe(error)})"
+        link = await route.connect(**_location_of(scratch))
+    except (
+        RedisError,
+        OSError,
+        NotImplementedError,
+        TypeError,
+    ) as error:  # a relay, or a Unix socket to another node
+        failure: str | None = f"no lock connection could be opened ({database.describe(error)})"
     else:
-        obstacle = rescue.allow(None, route, link)
-        link.transport.abort()
-    if obstacle is None:
+        try:
+            failure = rescue.try_once(route, link, scratch.key)
+        finally:
+            link.transport.abort()
+    if failure is None:
         return Finding("renewal", Status.OK, "leases are renewed even while a call keeps the GIL")
     remedy = "if a call can keep the GIL for long, use a longer lease"
-    return Finding("renewal", Status.WARNING, f"{rescue.NOT_COVERED}: {obstacle}", remedy)
+    return Finding("renewal", Status.WARNING, f"{rescue.NOT_COVERED}: {failure}", remedy)
+
+
+def _location_of(scratch: Scratch) -> dict[str, object]:
+    """Return the connection arguments that lead to a cluster node other than the URL's."""
+    for (host, port), node in scratch.database.slot_owners().items():
+        if node is scratch.node and node is not scratch.database.seed:
+            return {"host": host, "port": port} if host else {"port": port}
+    return {}
 
 
 async def _findings(client: Redis, database: Database, name: str | None) -> list[Finding]:
@@ -152,8 +167,9 @@ async def _findings(client: Redis, database: Database, name: str | None) -> list
         findings, primaries = [], [await _examine(database, database.seed, None, name)]
     protection = await _protection_findings(database, primaries)
     findings += [finding for primary in primaries for finding in primary.findings]
-    if any(primary.scratch for primary in primaries):
-        findings.append(await _renewal_finding(client, database))
+    if scratches := [primary.scratch for primary in primaries if primary.scratch]:
+        at_url = (scratch for scratch in scratches if scratch.node is database.seed)
+        findings.append(await _renewal_finding(client, next(at_url, scratches[0])))
     return [*findings, *protection]
 
 

@@ -2,65 +2,38 @@
 
 import asyncio
 import contextlib
+import ctypes.util
 import os
+import time
 from pathlib import Path
 
 import psutil
 import pytest
 import redis.asyncio
+import valkey.asyncio
 from cryptography.hazmat.primitives import serialization
 from support import fixtures, gil
 from support.clusters import call
 from support.exclusion import assert_exclusive
-from support.forms import done
 from support.gil import keep_gil, needs_gil
+from support.programs import run_clean, run_program
 from support.protected import replicated, suspended
+from support.rescues import LEASE, STALL, connected, connections_to, held, survives
 from support.servers import HOST, start_server
 from support.waiting import aeventually, eventually
 
-from aioredlock_c import Lock, LockLostError, ReadWriteLock, _core, aclose, protect_locks, stats, sync
+from aioredlock_c import (
+    Lock,
+    ReadWriteLock,
+    _core,
+    aclose,
+    label_locks,
+    protect_locks,
+    stats,
+)
 
 pytestmark = [needs_gil, pytest.mark.slow, pytest.mark.wall_clock]
 own_server, tls_server = fixtures.own_server, gil.tls_server
-LEASE, STALL = 1, 1.6  # seconds
-
-
-@contextlib.asynccontextmanager
-async def connected(url, **options):
-    async with redis.asyncio.from_url(url, **options) as client:
-        try:
-            yield client
-        finally:
-            await aclose(client)
-
-
-async def held(client, name="job", **options):
-    lock = Lock(client, name, **({"lease": LEASE} | options))
-    assert await lock.acquire()
-    return lock
-
-
-def connections_to(server):
-    return server.admin().info("stats")["total_connections_received"]
-
-
-def survives(url, fault=lambda: None, **options):
-    """Return whether an asyncio lock and a synchronous one outlast a stall that follows `fault()`."""
-
-    async def main():
-        async with connected(url, **options) as client:
-            with redis.from_url(url, **options) as blocking:
-                locks = await held(client), sync.Lock(blocking, "other", lease=LEASE)
-                assert locks[1].acquire()
-                fault()
-                keep_gil(STALL)
-                (outcome,) = {lock.is_locked() for lock in locks}
-                for lock in locks:
-                    with contextlib.nullcontext() if outcome else pytest.raises(LockLostError):
-                        await done(lock.release())
-                return outcome
-
-    return asyncio.run(main())
 
 
 # ---- the connection ----
@@ -71,6 +44,39 @@ def test_credentials_a_database_and_a_relative_path(own_server, monkeypatch):
     call(own_server, *"ACL SETUSER default >unknown".split())
     monkeypatch.chdir(own_server.directory)
     assert survives("unix://app:sésame@?path=s&db=3", lambda: os.chdir("/"))
+
+
+def test_a_database_without_a_password(own_server):
+    assert survives(own_server.url.removesuffix("0") + "1")
+
+
+def test_a_labelled_lock(own_server, monkeypatch):
+    monkeypatch.setattr("aioredlock_c.owner._label", None)  # so that it is restored
+    label_locks("billing")
+    values = []
+    assert survives(own_server.url, lambda: values.append(own_server.admin().get("job")))
+    assert values[0].endswith(":billing")
+
+
+@pytest.mark.parametrize("user", ["", "app"])
+@pytest.mark.parametrize("library", [redis.asyncio, valkey.asyncio], ids=["redis-py", "valkey-py"])
+def test_a_client_that_authenticates_twice(own_server, library, user):
+    admin = own_server.admin()
+    call(own_server, *f"ACL SETUSER {user or 'default'} on >sesame ~* &* +@all".split())
+
+    async def main(stall, **options):
+        async with library.from_url(own_server.unix_url, **options) as client:
+            lock = await held(client)
+            stall(STALL)
+            await lock.release()
+            await aclose(client)
+
+    asyncio.run(main(keep_gil, username=user, password="sesame"))
+    # The watchdog thread reuses what a provider has returned for the lock connection.
+    asyncio.run(
+        main(time.sleep, credential_provider=redis.UsernamePasswordCredentialProvider(user, "sesame"))
+    )
+    assert admin.acl_log() == []
 
 
 def test_a_providers_new_token_is_used(own_server):
@@ -103,10 +109,10 @@ def test_a_lease_that_is_older_than_the_connection(own_server):
 
 
 @pytest.mark.parametrize("error", [redis.TimeoutError, redis.ConnectionError])
-def test_a_reconnect_ends_rescues_only_if_it_fails_without_a_timeout(own_server, monkeypatch, error):
+def test_a_failed_lookup_ends_rescues_unless_it_has_timed_out(own_server, monkeypatch, error):
     attempts = []
 
-    async def fail(session):
+    async def fail(session, on_lookup):
         attempts.append(error)
         raise error
 
@@ -120,6 +126,30 @@ def test_a_reconnect_ends_rescues_only_if_it_fails_without_a_timeout(own_server,
             assert lock.is_locked() is (error is redis.TimeoutError)
             monkeypatch.undo()
 
+    asyncio.run(main())
+
+
+def test_a_call_that_begins_at_the_first_write_of_a_new_connection(own_server, monkeypatch):
+    """A write gives up the GIL, so another thread's call can begin there."""
+    write, tokens = asyncio.selector_events._SelectorSocketTransport.write, []
+
+    def write_and_stall(transport, data):
+        write(transport, data)
+        if tokens and tokens[0] in bytes(data):
+            tokens.clear()
+            keep_gil(STALL)
+            assert_exclusive(own_server.admin().exists("job"))
+
+    async def main():
+        async with connected(own_server.url) as client:
+            lock = await held(client)
+            own_server.admin().client_kill_filter(user="default", skipme=True)
+            tokens.append(own_server.admin().get("job").encode())
+            await aeventually(lambda: not tokens)
+            await lock.release()
+            assert stats(client)["reconnects"] == 1
+
+    monkeypatch.setattr(asyncio.selector_events._SelectorSocketTransport, "write", write_and_stall)
     asyncio.run(main())
 
 
@@ -228,7 +258,23 @@ def test_another_certificate_or_an_older_protocol_gets_no_password(tls_server, c
     assert "cmdstat_auth" not in admin.info("commandstats")
 
 
-def test_no_library_is_loaded(tls_server, monkeypatch):
+HIDDEN_OPENSSL = """
+import _ssl, ctypes, logging, sys, redis
+from aioredlock_c import _core, sync
+
+logging.disable()
+_ssl.__file__ = _core.__file__  # a file that exports no OpenSSL
+with sync.Lock(redis.from_url(sys.argv[1]), "job", lease=1):
+    ctypes.PyDLL(None).usleep(1_600_000)
+"""
+
+
+@pytest.mark.skipif(ctypes.util.find_library("ssl") != "libssl.so.3", reason="needs Linux with OpenSSL 3")
+def test_a_python_that_hides_its_openssl_gets_that_of_the_system(tls_server):
+    run_clean(HIDDEN_OPENSSL, tls_server.url)
+
+
+def test_no_library_is_loaded_if_python_shares_its_own(tls_server):
     def libraries():
         return {
             each.path
@@ -237,11 +283,26 @@ def test_no_library_is_loaded(tls_server, monkeypatch):
         }
 
     before = libraries()
-    monkeypatch.setattr("_ssl.__file__", _core.__file__, raising=False)  # a file that exports no OpenSSL
-    assert not survives(tls_server.url) and libraries() == before
+    assert survives(tls_server.url)
+    assert libraries() == before or not before  # this Python may really hide its copy
 
 
 # ---- what is not renewed ----
+
+CLOSED_LOOP = """
+import asyncio, sys, time, redis.asyncio
+from aioredlock_c import Lock
+
+loop, admin = asyncio.new_event_loop(), redis.from_url(sys.argv[1])
+lock = Lock(redis.asyncio.from_url(sys.argv[1]), "job", lease=1)
+loop.run_until_complete(lock.acquire())
+loop.close()
+connections, deadline = admin.info("stats")["total_connections_received"], time.monotonic() + 5
+while admin.exists("job"):
+    assert time.monotonic() < deadline
+    time.sleep(0.01)
+assert admin.info("stats")["total_connections_received"] == connections
+"""
 
 
 def test_a_key_that_another_client_has_taken(own_server):
@@ -280,6 +341,25 @@ def test_a_reader_that_is_no_longer_registered(own_server):
             assert kept.is_locked()
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("reader_first", [True, False])
+def test_a_lock_beside_an_evicted_reader_is_renewed(own_server, reader_first):
+    async def main():
+        async with connected(own_server.url) as client:
+            steps = [ReadWriteLock(client, "a", lease=LEASE).read.acquire, lambda: held(client)]
+            order = 1 if reader_first else -1
+            evicted, lock = [await step() for step in steps[::order]][::order]
+            own_server.admin().delete("a:arl-readers")
+            keep_gil(STALL)
+            assert_exclusive(not evicted.is_locked())
+            await lock.release()
+
+    asyncio.run(main())
+
+
+def test_the_lock_of_a_closed_loop(own_server):
+    run_program(CLOSED_LOOP, own_server.url, flags=("-W", "ignore")).check_returncode()
 
 
 @pytest.mark.parametrize("options", [{"lease": 60}, {"lease": None, "timeout": 60}], ids=["renewed", "timed"])

@@ -20,7 +20,7 @@ from aioredlock_c import Lock, LockError, ReadWriteLock, aclose, stats, sync
 from aioredlock_c._session import watchdog
 
 logging.disable()
-watchdog.wake = lambda: None
+watchdog.wake = lambda *_: None
 url, libc = sys.argv[1], ctypes.PyDLL(None)
 os.environ["SSL_CERT_FILE"] = os.devnull
 

@@ -1,0 +1,250 @@
+"""Rule R4: the rescue thread connects only where a reconnect would, and while Python shows signs of life."""
+
+import asyncio
+import contextlib
+import socket
+import threading
+import time
+
+import pytest
+import redis.asyncio
+from support import fixtures
+from support.exclusion import assert_exclusive
+from support.forms import Form, done, in_form
+from support.gil import keep_gil, needs_gil
+from support.programs import run_program
+from support.protected import suspended
+from support.rescues import LEASE, STALL, held
+from support.servers import HOST, running_server, start_server
+from support.waiting import aeventually, eventually
+
+from aioredlock_c import LockLostError, aclose, stats
+from aioredlock_c._transport.direct import DirectRoute
+
+pytestmark = [needs_gil, pytest.mark.slow, pytest.mark.wall_clock]
+own_server = fixtures.own_server
+NAME, OTHER_HOST = "primary.test", "127.0.0.2"
+
+
+@pytest.fixture(params=[False, True], ids=["asyncio", "threads"])
+def form(request, own_server):
+    return Form(request.param, own_server)
+
+
+class Resolver:
+    """Answers for NAME with `hosts`, or not at all while that is None."""
+
+    def __init__(self):
+        self.hosts, self.closed, self._real = [HOST], threading.Event(), socket.getaddrinfo
+
+    def getaddrinfo(self, host, *arguments, **options):
+        if host != NAME:
+            return self._real(host, *arguments, **options)
+        if self.hosts is None:
+            self.closed.wait()
+        if not self.hosts:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [info for each in self.hosts for info in self._real(each, *arguments, **options)]
+
+
+@pytest.fixture
+def resolver(monkeypatch):
+    resolver = Resolver()
+    monkeypatch.setattr(socket, "getaddrinfo", resolver.getaddrinfo)
+    yield resolver
+    resolver.closed.set()
+
+
+@pytest.fixture
+def silent_host(own_server):
+    """Accepts connections on the server's port at OTHER_HOST, and never replies."""
+    with socket.create_server((OTHER_HOST, own_server.port), backlog=200):
+        yield
+
+
+def disconnect(server):
+    server.admin().client_kill_filter(user="default", skipme=True)
+
+
+def fail_handshakes(monkeypatch, error=redis.TimeoutError):
+    """Keep the loop and the watchdog thread from connecting, after they have reached the server."""
+
+    async def fail(route, link):
+        raise error
+
+    monkeypatch.setattr(DirectRoute, "after_handshake", fail)
+
+
+async def hold(form, client, **options):
+    lock = form.Lock(client, "job", **({"lease": LEASE} | options))
+    assert await done(lock.acquire())
+    return lock
+
+
+async def loss_of(lock):
+    with pytest.raises(LockLostError) as raised:
+        await done(lock.ensure_held())
+    return str(raised.value)
+
+
+# ---- where it connects ----
+
+
+@pytest.mark.parametrize("move", ["to another address", "to no address", "by the client's settings"])
+@in_form
+async def test_an_address_that_has_moved(form, own_server, resolver, silent_host, move):
+    lock = await hold(form, client := form.client(host=NAME))
+    if move == "by the client's settings":
+        client.connection_pool.connection_kwargs["host"] = OTHER_HOST
+    else:
+        resolver.hosts = [OTHER_HOST] if move == "to another address" else []
+    disconnect(own_server)
+    await aeventually(lambda: not lock.is_locked(), 3 * LEASE)
+    assert "no longer led" in await loss_of(lock)
+    assert_exclusive(stats(client)["standby_renewals"] == 0)
+
+
+def test_an_address_that_moves_while_the_loop_is_blocked(own_server, resolver, silent_host):
+    async def main(_):
+        lock = await held(client := form.client(host=NAME))
+        resolver.hosts = [OTHER_HOST]
+        eventually(lambda: not lock.is_locked(), 3 * LEASE)
+        assert_exclusive(stats(client)["standby_renewals"] == 0)
+
+    (form := Form(False, own_server)).run(main)
+
+
+@pytest.mark.parametrize("error", [redis.TimeoutError, redis.ConnectionError])
+@in_form
+async def test_a_name_that_gains_an_address_has_not_moved(form, own_server, resolver, monkeypatch, error):
+    lock = await hold(form, client := form.client(host=NAME))
+    resolver.hosts = [OTHER_HOST, HOST]
+    fail_handshakes(monkeypatch, error)
+    disconnect(own_server)
+    await aeventually(lambda: stats(client)["standby_renewals"] >= 3)
+    monkeypatch.undo()
+    await done(lock.release())
+
+
+@in_form
+async def test_after_a_failover_the_new_primary_is_used(form, own_server, any_server):
+    with running_server(any_server.kind) as new:
+        lock = await hold(form, client := form.client(host=HOST), lease=2)
+        new.admin().set("job", own_server.admin().get("job"), px=2000)
+        client.connection_pool.connection_kwargs["port"] = new.port
+        disconnect(own_server)
+        await aeventually(lambda: stats(client)["reconnects"])
+        keep_gil(2 * STALL)
+        assert_exclusive(not own_server.admin().exists("job") and new.admin().exists("job"))
+        await done(lock.release())
+
+
+# ---- for how long ----
+
+
+@pytest.mark.parametrize("host", [HOST, NAME])
+@in_form
+async def test_a_series_of_calls_does_not_add_up(form, own_server, resolver, monkeypatch, host):
+    lock = await hold(form, form.client(host=host), stall_limit=2 * LEASE)
+    fail_handshakes(monkeypatch)
+    disconnect(own_server)
+    for _ in range(25):
+        keep_gil(LEASE / 5)
+        await asyncio.sleep(0.002)
+        assert_exclusive(own_server.admin().exists("job"))
+    monkeypatch.undo()
+    await done(lock.release())
+
+
+def test_a_series_of_blocking_calls_does_not_add_up_for_the_watchdog_thread(own_server, monkeypatch):
+    async def never(*_):
+        raise redis.TimeoutError
+
+    async def main(client):
+        lock = await held(client, stall_limit=2 * LEASE)
+        monkeypatch.setattr("aioredlock_c._session.session.can_queue", never)  # only the loop probes
+        disconnect(own_server)
+        await aeventually(lambda: stats(client)["standby_renewals"] >= 9)
+        monkeypatch.undo()
+        await lock.release()
+
+    monkeypatch.setenv("AIOREDLOCK_NATIVE_RENEWAL", "0")
+    Form(False, own_server).run(main)
+
+
+async def assert_ends_after_the_limit(lock, server, limit):
+    began = time.monotonic()
+    disconnect(server)
+    await aeventually(lambda: not lock.is_locked(), limit + 3 * LEASE)
+    assert time.monotonic() - began > limit
+    assert "lookup" in await loss_of(lock)
+
+
+@in_form
+async def test_a_silent_resolver_counts_as_one_stall(form, own_server, resolver):
+    lock = await hold(form, form.client(host=NAME), stall_limit=2 * LEASE)
+    resolver.hosts = None
+    await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
+
+
+@contextlib.contextmanager
+def sentinel_of(server):
+    sentinel = start_server(
+        server.kind, "--sentinel", config=f"sentinel monitor main {HOST} {server.port} 1\n"
+    )
+    try:
+        yield sentinel
+    finally:
+        sentinel.stop()
+
+
+@pytest.mark.parametrize("socket_timeout", [0.2, 60])
+@in_form
+async def test_silent_sentinels_count_as_one_stall(form, own_server, socket_timeout):
+    with sentinel_of(own_server) as sentinel:
+        library = redis if form.threaded else redis.asyncio
+        client = library.Sentinel([(HOST, sentinel.port)], socket_timeout=socket_timeout).master_for("main")
+        lock = await hold(form, client, stall_limit=2 * LEASE)
+        with suspended(sentinel):
+            await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
+
+
+@pytest.mark.parametrize("result", ["another server", "none"])
+def test_an_override_of_discover_master_without_sentinels(own_server, silent_host, result):
+    """The watchdog thread does not call the override, and so must follow what the loop has found."""
+
+    class Directory(redis.asyncio.Sentinel):
+        host = HOST
+
+        async def discover_master(self, service_name):
+            if Directory.host is None:
+                await asyncio.Event().wait()
+            return Directory.host, own_server.port
+
+    async def main():
+        lock = await held(client := Directory([]).master_for("main"), stall_limit=2 * LEASE)
+        Directory.host = OTHER_HOST if result == "another server" else None
+        disconnect(own_server)
+        await aeventually(lambda: not lock.is_locked(), 5 * LEASE)
+        assert_exclusive(stats(client)["standby_renewals"] == 0 or result == "none")
+        await aclose(client)
+
+    asyncio.run(main())
+
+
+SUBPROCESS_UNDER_GEVENT = """
+from gevent import monkey; monkey.patch_all()
+import logging, subprocess, sys, gevent, redis
+from aioredlock_c import sync
+
+logging.disable()
+with sync.Lock(redis.from_url(sys.argv[1]), "job", lease=1):
+    work = gevent.spawn(monkey.get_original("time", "sleep"), 1.6)  # it begins when the fork first yields
+    subprocess.run(["true"])
+    work.join()
+"""
+
+
+def test_a_greenlet_that_blocks_while_another_starts_a_subprocess(own_server):
+    finished = run_program(SUBPROCESS_UNDER_GEVENT, own_server.url, flags=("-W", "ignore"))
+    assert (finished.returncode, finished.stderr) == (0, "")

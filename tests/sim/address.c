@@ -1,0 +1,115 @@
+#include "sim.h"
+
+bool address_is_cut_off(const struct sim *sim, const struct process *process)
+{
+    return process->address.cut_off_until > sim->now;
+}
+
+static bool is_cut_off_by(const struct sim *sim, const struct process *process, enum cut_off cause)
+{
+    return address_is_cut_off(sim, process) && process->address.cut_off == cause;
+}
+
+/* ---- lookups ---- */
+
+/* The answer needs the GIL, but not the loop. */
+static void on_answer(struct sim *sim, struct alarm *alarm)
+{
+    const struct lookup *lookup = ALARM_OF(alarm, struct lookup, answer);
+    struct process *process = lookup->process;
+    if (process_defers(sim, process, alarm, OWNER_WATCHDOG))
+        return;
+    NOTE(sim, "p%d: its lookup %d leads to %s server", process->index, lookup->order,
+         lookup->same_server ? "the same" : "another");
+    judge_lookup_answered(sim, process, lookup->order, lookup->same_server);
+    arl_lookup_answered(process->engine, lookup->number, lookup->same_server);
+}
+
+static struct lookup *unused_lookup(struct address *address)
+{
+    for (int i = 0; i < LOOKUPS_MAX; i++) {
+        if (address->lookups[i].answer.place == 0)
+            return &address->lookups[i];
+    }
+    return NULL;
+}
+
+void address_look_up(struct sim *sim, struct process *process, enum owner thread)
+{
+    struct lookup *lookup = unused_lookup(&process->address);
+    if (process->core != &core_current || lookup == NULL)
+        return;
+    int server = thread == OWNER_LOOP || sim->plan.failover ? process->primary : sim->latest_primary;
+    lookup->same_server = server == process->address.server && !is_cut_off_by(sim, process, CUT_OFF_MOVED);
+    lookup->order = judge_lookup_began(sim, process, thread == OWNER_LOOP);
+    lookup->number = arl_lookup_began(process->engine, thread == OWNER_LOOP, process_now(process));
+    NOTE(sim, "p%d: its %s begins lookup %d", process->index, thread == OWNER_LOOP ? "loop" : "watchdog",
+         lookup->order);
+    /* Some answers are so late that later lookups and connections overtake them. */
+    arl_ns longest = dice_chance(&sim->dice, 20) ? sim->plan.ttl : sim->plan.connect_time;
+    if (!is_cut_off_by(sim, process, CUT_OFF_SILENT))
+        agenda_set(&sim->agenda, &lookup->answer, sim->now + dice_between(&sim->dice, 0, longest));
+}
+
+static void on_attempt(struct sim *sim, struct alarm *alarm)
+{
+    struct process *process = ALARM_OF(alarm, struct process, address.attempt);
+    if (!process_defers(sim, process, alarm, OWNER_LOOP) && process->conn == NULL)
+        address_look_up(sim, process, OWNER_LOOP);
+}
+
+void address_attempt_at(struct sim *sim, struct process *process, arl_ns at)
+{
+    agenda_set(&sim->agenda, &process->address.attempt, at);
+}
+
+/* ---- faults ---- */
+
+static void on_call(struct sim *sim, struct alarm *alarm)
+{
+    struct process *process = ALARM_OF(alarm, struct process, address.call);
+    if (!is_cut_off_by(sim, process, CUT_OFF_BUSY))
+        return;
+    process_keep_gil(sim, process, dice_between(&sim->dice, sim->plan.ttl / 10, sim->plan.ttl / 2));
+    agenda_set(&sim->agenda, alarm, process->stalled_until + dice_between(&sim->dice, 1, ARL_MS));
+}
+
+void address_cut_off(struct sim *sim, struct process *process)
+{
+    static const char *const effects[CUT_OFFS] = {"its address moves", "its lookups get no answer",
+                                                  "its calls make connection attempts time out"};
+    struct address *address = &process->address;
+    const arl_ns duration = plan_stall(&sim->plan, &sim->dice);
+    address->cut_off = (enum cut_off)dice_below(&sim->dice, CUT_OFFS);
+    address->cut_off_until = sim->now + duration;
+    NOTE(sim, "p%d: %s, for %lld ms", process->index, effects[address->cut_off],
+         (long long)(duration / ARL_MS));
+    process_disturb(process, address->cut_off_until);
+    process->watchdog.hindered = true;
+    if (address->cut_off == CUT_OFF_BUSY)
+        agenda_set(&sim->agenda, &address->call, sim->now);
+    else if (dice_chance(&sim->dice, 25))
+        process_stall(sim, process, plan_stall(&sim->plan, &sim->dice));
+    else if (dice_chance(&sim->dice, 25))
+        process_keep_gil(sim, process, plan_stall(&sim->plan, &sim->dice));
+    (void)watchdog_disconnect(sim, process);
+    if (dice_chance(&sim->dice, 80))
+        process_disconnect(sim, process);
+}
+
+/* ---- start and exit ---- */
+
+void address_start(struct process *process)
+{
+    process->address = (struct address){.attempt.fire = on_attempt, .call.fire = on_call};
+    for (int i = 0; i < LOOKUPS_MAX; i++)
+        process->address.lookups[i] = (struct lookup){.answer.fire = on_answer, .process = process};
+}
+
+void address_stop(struct sim *sim, struct process *process)
+{
+    agenda_unset(&sim->agenda, &process->address.attempt);
+    agenda_unset(&sim->agenda, &process->address.call);
+    for (int i = 0; i < LOOKUPS_MAX; i++)
+        agenda_unset(&sim->agenda, &process->address.lookups[i].answer);
+}
