@@ -91,28 +91,23 @@ static void end_attempt(struct rescue_target *target)
     target->attempt = NULL;
 }
 
-/* Begins an attempt if a lease is in danger. Returns the time (ns) until the target's next check. */
-static arl_ns check(struct rescue_target *target)
+/* Begins an attempt if a lease is in danger, and otherwise sets the time of the target's next check. */
+static void check(struct rescue_target *target)
 {
     const struct rescue_settings *settings = &target->settings;
-    bool is_due = false;
 
     /* check_at changes under the engine lock, so that a hold which this scan has missed finds the new value. */
     engine_lock();
     const arl_ns now = settings->now();
-    if (target->check_at <= now) {
-        const arl_ns at = arl_claim_rescue(settings->engine, now), after = settings->now();
-
-        is_due = at <= now;
-        /* A scan of very many leases can outlast the shortest one. The application needs the engine too. */
-        target->check_at = is_due ? at : arl_ns_max(at, after + arl_ns_min(after - now, MAX_REST));
-    }
+    const arl_ns at = arl_claim_rescue(settings->engine, now), after = settings->now();
+    const bool is_due = at <= now;
+    /* A scan of very many leases can outlast the shortest one. The application needs the engine too. */
+    target->check_at = is_due ? at : arl_ns_max(at, after + arl_ns_min(after - now, MAX_REST));
     engine_unlock();
     if (is_due && (target->attempt = attempt_new(settings, target->peer)) != NULL)
         rescuer.attempts++;
     else if (is_due)
         LOCKED_VOID(arl_rescue_ended(settings->engine, ARL_RESCUE_NO_CONNECTION, now));
-    return target->check_at - now;
 }
 
 /* Does what is due for each target, and then sleeps. */
@@ -121,12 +116,16 @@ static void serve_targets(void)
     struct pollfd sockets[MAX_ATTEMPTS];
     nfds_t count = 0;
     arl_ns delay = MAX_SLEEP;
+    /* All engines have the same clock. With a thousand targets, reading it for each would cost more than a lock. */
+    const arl_ns now = rescuer.targets == NULL ? 0 : LOCKED(arl_ns, rescuer.targets->settings.now());
 
     for (struct rescue_target *each = rescuer.targets; each != NULL; each = each->next) {
-        if (each->attempt == NULL && rescuer.attempts < MAX_ATTEMPTS && each->check_at != ARL_NEVER)
-            delay = arl_ns_min(delay, check(each));
-        if (each->attempt == NULL)
+        if (each->attempt == NULL && rescuer.attempts < MAX_ATTEMPTS && each->check_at <= now)
+            check(each);
+        if (each->attempt == NULL) {
+            delay = arl_ns_min(delay, each->check_at - now);
             continue;
+        }
         const short events = attempt_advance(each->attempt);
         if (events != 0) {
             sockets[count++] = (struct pollfd){.fd = attempt_socket(each->attempt), .events = events};

@@ -363,3 +363,32 @@ loop.run_until_complete(loop.shutdown_asyncgens())
 loop.close()
 """
     assert run_clean(source, any_server.port, key, error, moment, flags=("-W", "error")) == "raised\n"
+
+
+MANY_CLIENTS = """
+import asyncio, sys, redis.asyncio
+from aioredlock_c import Lock, aclose
+from aioredlock_c._session.session import Session
+
+checked, overdue_in = [], Session._overdue_in
+Session._overdue_in = lambda session: checked.append(session) or overdue_in(session)
+
+async def main(url, key):
+    clients = [redis.asyncio.from_url(url) for _ in range(40)]
+    for client in clients:
+        async with Lock(client, key, timeout=60):  # connects
+            pass
+    for client in clients:
+        async with Lock(client, key, lease=60) as lock:
+            while lock._arl_hold.session not in checked:
+                await asyncio.sleep(0)
+    assert len(checked) < 4 * len(clients), len(checked)
+    for client in clients:
+        await aclose(client)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+def test_a_new_lease_makes_the_thread_check_only_its_own_client(any_server: Server, key: str) -> None:
+    run_clean(MANY_CLIENTS, any_server.url, key)
