@@ -24,11 +24,17 @@ end
 # The ACL does not cover the unused key, or another node has it. Client libraries turn some error codes into classes.
 _KEY_ERROR = re.compile(r"permissions to access|can't access|\b(MOVED|ASK|CROSSSLOT|MovedError|AskError)\b")
 _COMMAND_DENIED = re.compile(r"can't run this command|no permissions to run the")
+_COMMAND_UNKNOWN = re.compile(r"Unknown (Redis )?command called from")
 
 
 def denies_command(error: object) -> bool:
     """Tell whether an error says that the ACL user may not run a command, as opposed to accessing a key."""
     return _COMMAND_DENIED.search(str(error)) is not None
+
+
+def refuses_command(error: object) -> bool:
+    """Like `denies_command`, but also true for a command of a script that the server does not have."""
+    return denies_command(error) or _COMMAND_UNKNOWN.search(str(error)) is not None
 
 
 async def find_refusal(error_of: Callable[[str, int], Awaitable[Exception | None]]) -> Exception | None:

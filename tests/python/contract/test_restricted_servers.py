@@ -125,6 +125,16 @@ def test_the_refusal_depends_on_commands_and_not_on_the_probes_key(server_kind, 
         asyncio.run(main())
 
 
+def test_a_relay_to_a_server_without_a_command_is_refused(server_kind):
+    async def main():
+        async with Scene(KINDS["lock"], server) as scene:
+            with pytest.raises(redis.ResponseError, match="Unknown"):
+                await Lock(Relay(scene.client.execute_command), scene.name).acquire()
+
+    with running_server(server_kind, "--rename-command", "PTTL", "") as server:
+        asyncio.run(main())
+
+
 @pytest.mark.parametrize("command", ["pttl", "pexpire"])
 @for_all_of([each for each in SELECTED if each.export in ("Lock", "Semaphore", "locked")])
 async def test_a_lock_with_a_timeout_needs_no_renewal(scene, command):

@@ -483,3 +483,19 @@ def test_a_relay_starts_no_watchdog_thread(run: Run) -> None:
 
     before = threading.active_count()
     run(main)
+
+
+@pytest.mark.parametrize("error", [KeyError, PermissionError, redis.exceptions.ResponseError])
+def test_a_relay_that_accepts_only_its_own_keys(run: Run, error: type[Exception]) -> None:
+    fake = fakeredis.FakeAsyncRedis()
+
+    async def execute(command: str, *arguments: bytes) -> Any:
+        if not arguments[0 if command == "SET" else 2].startswith(b"redisson:europe:"):
+            raise error("no server for this key")
+        return await fake.execute_command(command, *arguments)
+
+    async def main() -> None:
+        async with Redisson(Relay(execute), key="europe:job") as lock:
+            assert lock is not None and lock.is_locked()
+
+    run(main)
