@@ -75,7 +75,7 @@ def test_the_scripts_that_keep_shared_state():
         "LEGACY_TERM": "b1a9f071a07983279fa6f6346a6fffd73e504422",
         "LIST_READERS": "e676ec5e07ef4f7fd38ff90da074688af758f772",
         "PEEK_BOARD": "596d6772f3ea5956c27e1bdaeded2ff85f662caf",
-        "QUEUE": "5e9b1ba8d4a6bfc6f2b1f8d1b2447876a8e7b42c",
+        "QUEUE": "5821e552185826bcc51f9e0a3fb250fa5c6c43b7",
         "RELEASE": "2bc446a91b8828f76f5db539e3cdcc46082ca299",
         "RENEW": "82374ce22bc9643e35be272b8b26947fd69e700d",
         "REPLICATED_CHECK": "7838558ebe1f9e7cd72b70963157943f9db1b832",
