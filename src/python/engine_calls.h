@@ -35,6 +35,7 @@
 #define arl_redirect(...) LOCKED_VOID(arl_redirect(__VA_ARGS__))
 #define arl_refuse_renewed(...) LOCKED_VOID(arl_refuse_renewed(__VA_ARGS__))
 #define arl_resumed(...) LOCKED_VOID(arl_resumed(__VA_ARGS__))
+#define arl_sentinel_replied(...) LOCKED_VOID(arl_sentinel_replied(__VA_ARGS__))
 #define arl_tick_late(...) LOCKED_VOID(arl_tick_late(__VA_ARGS__))
 #define arl_unreachable(...) LOCKED_VOID(arl_unreachable(__VA_ARGS__))
 

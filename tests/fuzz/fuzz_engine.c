@@ -1,7 +1,7 @@
 /* The engine, against an owner and a server that do whatever the contract allows: every outcome to every
  * verb, in any order, memory that runs out. What must hold is what check.c asserts, and that nothing goes on
  * for ever or leaks. The simulator has servers that make sense. */
-#include "core/arl.h"
+#include "core/data.h"
 #include "fuzz.h"
 
 #include <string.h>
@@ -28,6 +28,8 @@ struct owner {
     uint32_t unanswered[COMMANDS];
     enum arl_verb verbs[COMMANDS];
     size_t count;
+    uint32_t renewal_by_digest; /* the latest command, if it is a RENEW without the script's text; else 0 */
+    bool renewal_needs_text;    /* that command has got NOSCRIPT */
     uint8_t drawn;
     bool in_order; /* a protected engine requires that of its replies */
     struct fuzz_memory memory;
@@ -70,6 +72,11 @@ static void drain(struct owner *owner, bool may_write)
             FUZZ_CHECK(!*(const bool *)out.event.owner);
         if (kind != ARL_COMMAND)
             continue;
+        const bool is_renewal = out.command.verb == ARL_RENEW;
+        FUZZ_CHECK(out.command.request != 0 &&
+                   (!is_renewal || !owner->renewal_needs_text || out.command.with_text));
+        owner->renewal_needs_text &= !is_renewal;
+        owner->renewal_by_digest = is_renewal && !out.command.with_text ? out.command.request : 0;
         if (out.command.verb == ARL_SCRIPT) {
             enum script_stage *stage = &owner->scripts[(int)out.command.script->body[0]];
             FUZZ_CHECK(*stage != SCRIPT_FREE);
@@ -126,6 +133,8 @@ static void set_limit(struct fuzz_input *input, struct arl_handle *handle)
 static void tick(struct owner *owner, arl_ns passed, bool late)
 {
     owner->now += passed;
+    if (passed > ARL_SECOND && owner->count == 0) /* as if the connection had been busy for weeks */
+        owner->engine->outbox.number += UINT32_C(5) << 29;
     arl_tick_late(owner->engine, late ? owner->now - passed : owner->now, owner->now);
 }
 
@@ -185,7 +194,9 @@ static void answer(struct owner *owner, struct fuzz_input *input)
         return;
     size_t place = fuzz_byte(input) % (owner->in_order ? 1 : owner->count);
     unsigned lot = fuzz_byte(input);
-    enum arl_outcome outcome = lot < 180 ? ARL_EXECUTED : (enum arl_outcome)(lot % 7);
+    enum arl_outcome outcome = lot < 180 ? ARL_EXECUTED : (enum arl_outcome)(lot % 8);
+    owner->renewal_needs_text |=
+        outcome == ARL_NO_SCRIPT && owner->unanswered[place] == owner->renewal_by_digest;
     FUZZ_CHECK(arl_reply(owner->engine, owner->unanswered[place], outcome,
                          values[owner->verbs[place]][lot % 4], owner->now) == 0);
     owner->count--;
@@ -204,7 +215,7 @@ static void stand_by(struct owner *owner, struct fuzz_input *input)
         owner->last.key = strchr("key", command.key[0]);
         owner->last.token = token;
     } else if (owner->last.key != NULL) {
-        arl_renewed(owner->engine, &owner->last, (enum arl_outcome)fuzz_below(input, 7),
+        arl_renewed(owner->engine, &owner->last, (enum arl_outcome)fuzz_below(input, 8),
                     1 - (int)fuzz_below(input, 3), &(struct arl_barrier_replies){owner->drawn % 2, 500},
                     owner->now);
     }
@@ -327,6 +338,8 @@ static void run(const uint8_t *data, size_t size, bool protect)
                                           .repeats = fuzz_below(&input, 4) == 0};
     owner.engine = arl_new(&settings);
     FUZZ_CHECK(owner.engine != NULL);
+    owner.engine->outbox.number =
+        (settings.seed & 8 ? INT32_MAX : UINT32_MAX) - (uint32_t)(settings.seed / 16);
     if (protect)
         arl_protect(owner.engine, (uint32_t)(settings.seed % 2), 2 * ARL_SECOND);
     while (fuzz_more(&input))

@@ -135,7 +135,7 @@ static void note(struct answers *answers, enum arl_verb verb, int item, const st
     const char *text = item == RESP_PUSH ? answer->key : answer->error;
     size_t length = item == RESP_PUSH ? answer->key_length : answer->error_length;
     uint32_t sum = sum_of(0, text, length);
-    FUZZ_CHECK(answer->outcome >= ARL_EXECUTED && answer->outcome <= ARL_OUTCOME_UNKNOWN);
+    FUZZ_CHECK(answer->outcome >= ARL_EXECUTED && answer->outcome <= ARL_PROXY_OUTAGE);
     FUZZ_CHECK(length <= (item == RESP_PUSH ? RESP_PUSH_MAX : RESP_LINE_MAX));
     FUZZ_CHECK(text != NULL || length == 0);
     if (item == RESP_PUSH && answer->token != NULL)

@@ -25,6 +25,8 @@ READ_ONLY = {
         "has_waiter",
         "holder",
         "is_barrier",
+        "is_outage",
+        "is_uncertain",
         "is_polling",
         "is_unresponsive",
         "key_holder",

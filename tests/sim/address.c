@@ -54,8 +54,14 @@ void address_look_up(struct sim *sim, struct process *process, enum owner thread
 static void on_attempt(struct sim *sim, struct alarm *alarm)
 {
     struct process *process = ALARM_OF(alarm, struct process, address.attempt);
-    if (!process_defers(sim, process, alarm, OWNER_LOOP) && process->conn == NULL)
-        address_look_up(sim, process, OWNER_LOOP);
+    if (process_defers(sim, process, alarm, OWNER_LOOP) || process->conn != NULL)
+        return;
+    address_look_up(sim, process, OWNER_LOOP);
+    if (process->core == &core_current && process->address.sentinel_replies &&
+        address_is_cut_off(sim, process)) {
+        judge_sentinel_replied(sim, process);
+        arl_sentinel_replied(process->engine, process_now(process));
+    }
 }
 
 void address_attempt_at(struct sim *sim, struct process *process, arl_ns at)
@@ -82,6 +88,7 @@ void address_cut_off(struct sim *sim, struct process *process)
     const arl_ns duration = plan_stall(&sim->plan, &sim->dice);
     address->cut_off = (enum cut_off)dice_below(&sim->dice, CUT_OFFS);
     address->cut_off_until = sim->now + duration;
+    address->sentinel_replies = dice_chance(&sim->dice, 30);
     NOTE(sim, "p%d: %s, for %lld ms", process->index, effects[address->cut_off],
          (long long)(duration / ARL_MS));
     process_disturb(process, address->cut_off_until);

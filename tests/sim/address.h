@@ -28,8 +28,9 @@ struct address {
     int server; /* The server of the latest lock connection, counted like sim->latest_primary. */
     enum cut_off cut_off;
     arl_ns cut_off_until;
-    struct alarm attempt; /* This fires when the loop begins a connection attempt. */
-    struct alarm call;    /* This fires when the next call of CUT_OFF_BUSY begins. */
+    bool sentinel_replies; /* A subscribed sentinel still replies during that time. */
+    struct alarm attempt;  /* This fires when the loop begins a connection attempt. */
+    struct alarm call;     /* This fires when the next call of CUT_OFF_BUSY begins. */
     struct lookup lookups[LOOKUPS_MAX];
 };
 

@@ -49,6 +49,10 @@ struct core {
 
 extern const struct core core_current;
 
+/* Advances the current engine's request number, as if it had sent so many more commands. It has no effect while a
+ * request is unanswered, because no request lives that long. */
+void core_skip_requests(struct arl_engine *engine, uint32_t count);
+
 /* The earlier engines are those of commits 0649f82 and 6e18bed. They are NULL in a build without the git
  * history. */
 #define CORE_RELEASES 2

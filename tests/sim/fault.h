@@ -25,7 +25,7 @@ enum fault_kind {
     FAULT_REFUSE,           /* The server replies to every command with an error for a while. */
     FAULT_RATE_LIMIT,       /* The server admits only a few commands per second. */
     FAULT_SLOW_LINK,        /* The bandwidth for a process's commands is limited. */
-    FAULT_SCRIPT_FLUSH,     /* The server discards its scripts. */
+    FAULT_SCRIPT_FLUSH,     /* The server discards its scripts, often when a connection is very old. */
     FAULT_ERROR,            /* One command gets an error reply. */
     FAULT_SCRIPT_FAILS,     /* A script fails midway, and its writes remain. */
     FAULT_FORGE,            /* A spurious push arrives, with an old token, another's or none. */

@@ -76,7 +76,7 @@ static void record_reply(struct sim *sim, struct process *process, const struct 
         process->history.unreachable = false;
     if (outcome == ARL_NO_SCRIPT || (!release && ledger_token(&sim->ledger, command->token)->retired))
         return;
-    history->failing |= !release && (outcome == ARL_TRANSIENT_ERROR || outcome == ARL_STALE_CONNECTION);
+    history->failing |= !release && net_is_outage(outcome);
     arl_ns pause = executed && release ? MAX_PAUSE_AFTER_RELEASE : MAX_BACKOFF;
     history->paused_until =
         arl_ns_max(history->paused_until, clock_reaches(&process->clock, process_now(process) + pause));
@@ -141,7 +141,7 @@ void judge_wait_replied(struct sim *sim, struct process *process, const struct m
         /* An earlier command may be that of a waiter that has left. A redirect hides when it was first
          * written. */
         if (message->sent_at > task->asked_at && !message->redirected)
-            task->wait.applies |= taken || outcome == ARL_TRANSIENT_ERROR;
+            task->wait.applies |= taken || outcome == ARL_TRANSIENT_ERROR || outcome == ARL_PROXY_OUTAGE;
         if (outcome == ARL_EXECUTED && task->stage == STAGE_WAITING && message->sent_at >= task->asked_at &&
             !message->redirected)
             process->history.keys[task->key].failing = false;

@@ -62,6 +62,14 @@ void judge_lookup_answered(struct sim *sim, struct process *process, int order, 
         sim->seen[process->stalled_until > sim->now ? SEEN_MOVE_IN_STALL : SEEN_MOVE_WHILE_RUNNING] = true;
 }
 
+void judge_sentinel_replied(struct sim *sim, struct process *process)
+{
+    struct stall_record *record = &process->stall;
+    note_exclusions(sim, process);
+    if (record->searching_since != ARL_NEVER && !record->has_moved)
+        record->searching_since = process_now(process);
+}
+
 void judge_stall_connected(struct sim *sim, struct process *process)
 {
     judge_lookup_answered(sim, process, judge_lookup_began(sim, process, true), true);

@@ -217,7 +217,7 @@ static void on_answer_arrival(struct sim *sim, struct alarm *alarm)
     struct conn *conn = message->conn;
     if (conn->process != NULL && process_defers(sim, conn->process, alarm, conn->owner))
         return;
-    bool is_push = message->request == UINT32_MAX;
+    bool is_push = message->is_push;
     struct message *first = arrived(conn, alarm, is_push ? LANE_PUSHES : LANE_REPLIES);
     if (first != message) {
         agenda_set(&sim->agenda, alarm, first->alarm.at);
@@ -235,7 +235,7 @@ void net_push(struct sim *sim, uint64_t channel, int key, uint32_t token)
         int copies = sim->ending || !dice_chance(&sim->dice, 10) ? 1 : dice_below(&sim->dice, 3);
         for (int i = 0; i < copies; i++) {
             struct message *message = new_message(sim);
-            *message = (struct message){.conn = conn, .request = UINT32_MAX};
+            *message = (struct message){.conn = conn, .is_push = true};
             message->command.key = (uint8_t)key;
             message->command.token = token;
             arl_link_init(&message->link);

@@ -29,8 +29,9 @@ struct message {
     arl_ns sent_at;        /* When the command was written. */
     arl_ns local_at;       /* The same moment in the writer's local time. */
     arl_ns arrives_at;     /* When it arrives, or ARL_NEVER on an unresponsive connection. */
-    bool repeated;         /* A relay has already executed it once. */
-    bool redirected;       /* The first reply said that another server has the key. */
+    bool is_push;
+    bool repeated;   /* A relay has already executed it once. */
+    bool redirected; /* The first reply said that another server has the key. */
 };
 
 struct conn {
@@ -64,6 +65,12 @@ struct net {
 static inline bool net_is_barrier(const struct message *message)
 {
     return message->command.verb == ARL_WAIT || message->command.verb == ARL_TERM;
+}
+
+/* Returns whether a waiter without a limit must outlast this error. */
+static inline bool net_is_outage(enum arl_outcome outcome)
+{
+    return outcome == ARL_TRANSIENT_ERROR || outcome == ARL_STALE_CONNECTION || outcome == ARL_PROXY_OUTAGE;
 }
 
 /* Returns whether a reply with this value says that K has the sender's token. */

@@ -159,8 +159,7 @@ def _location_of(scratch: Scratch) -> dict[str, object]:
 
 
 async def _findings(client: Redis, database: Database, name: str | None) -> list[Finding]:
-    # If CLUSTER has been renamed, only INFO reveals a cluster.
-    if database.is_cluster or (await _read_facts(database.seed)).get("cluster_enabled") == "1":
+    if database.is_cluster or await _is_hidden_cluster(database.seed):
         findings = [await _cluster_finding(database)]
         primaries = await _examine_cluster(database, name)
     else:
@@ -235,6 +234,14 @@ async def _read_facts(node: NodeConnection) -> dict[str, str]:
         for name, value in _fields(await node.attempt("CONFIG", "GET", "maxmemory*")).items():
             facts.setdefault(name.replace("-", "_"), value)
     return facts
+
+
+async def _is_hidden_cluster(node: NodeConnection) -> bool:
+    """Recognize a cluster whose command CLUSTER has been renamed. Only INFO reveals it, but Envoy always claims one."""
+    if (await _read_facts(node)).get("cluster_enabled") != "1":
+        return False
+    reply = await node.attempt("CLUSTER", "SLOTS")
+    return not (isinstance(reply, RedisError) and "cluster support disabled" in str(reply))
 
 
 async def _listed_replicas(node: NodeConnection) -> int | None:

@@ -20,6 +20,7 @@ from support.waiting import aeventually, eventually
 
 from aioredlock_c import LockLostError, aclose, stats
 from aioredlock_c._transport.direct import DirectRoute
+from aioredlock_c._transport.sentinel import SentinelRoute
 
 pytestmark = [needs_gil, pytest.mark.slow, pytest.mark.wall_clock]
 own_server = fixtures.own_server
@@ -207,6 +208,28 @@ async def test_silent_sentinels_count_as_one_stall(form, own_server, socket_time
         lock = await hold(form, client, stall_limit=2 * LEASE)
         with suspended(sentinel):
             await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
+
+
+@in_form
+async def test_slow_lookups_do_not_count_while_the_subscribed_sentinel_replies(form, own_server, monkeypatch):
+    async def time_out(*_):
+        raise redis.TimeoutError
+
+    with sentinel_of(own_server) as sentinel:
+        client = (
+            (redis if form.threaded else redis.asyncio).Sentinel([(HOST, sentinel.port)]).master_for("main")
+        )
+        lock = await hold(form, client, stall_limit=2 * LEASE)
+        await aeventually(
+            lambda: any(
+                each["cmd"] == "ping" and each["sub"] == "2" for each in sentinel.admin().client_list()
+            )
+        )
+        monkeypatch.setattr(SentinelRoute, "_query_primary", time_out)
+        disconnect(own_server)
+        await aeventually(lambda: stats(client)["standby_renewals"] >= 7)
+        monkeypatch.undo()
+        await done(lock.release())
 
 
 @pytest.mark.parametrize("result", ["another server", "none"])
