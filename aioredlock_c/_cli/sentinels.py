@@ -16,6 +16,7 @@ from redis.exceptions import AuthenticationError, NoPermissionError, RedisError,
 from .._admin.errors import CommandError, sentinels_of
 from .._admin.node import Address
 from .._clients.errors import is_permanent
+from . import tls
 
 DEFAULT_PORT = 26379
 CREDENTIAL_OPTIONS = {"sentinel_username": "username", "sentinel_password": "password"}
@@ -54,7 +55,7 @@ async def closing(client: Redis) -> AsyncIterator[Redis]:
 
 @asynccontextmanager
 async def explaining_mistakes(client: Redis) -> AsyncIterator[None]:
-    """Raise CommandError if the block finds no primary because the URL is wrong for every sentinel.
+    """Raise CommandError if the block cannot connect because the URL is wrong for the server or for every sentinel.
 
     redis-py reports that like an outage, for whose end `run` would wait forever.
     """
@@ -65,6 +66,9 @@ async def explaining_mistakes(client: Redis) -> AsyncIterator[None]:
         mistakes = await asyncio.gather(*(_mistake(each, service) for each in sentinels_of(client)))
         if all(mistakes):
             raise CommandError(mistakes[0]) from None
+        raise
+    except RedisError as error:
+        tls.check_ca_path(client, error)
         raise
 
 
@@ -80,6 +84,7 @@ async def _mistake(sentinel: Redis, service: str) -> str | None:
             f"the hosts do not reply like sentinels, whose usual port is {DEFAULT_PORT}; check the addresses"
         )
     except RedisError as error:
+        tls.check_ca_path(sentinel, error)
         if is_permanent(error, has_worked=False):
             return "cannot connect to the sentinels; check their host names and TLS certificates"
     return None

@@ -17,6 +17,8 @@ from ..._compat import clock, threads
 from ..._keys import AT_LEAST_SUFFIX
 from ...exceptions import LockLostError, LockNotAcquiredError
 from ...lock import Lock
+from ..output import EXIT_ERROR
+from ..tls import CaPathError
 from ..urls import shown
 from .job import FORWARDED_SIGNALS, Job
 from .locking import TooSoonError, holding
@@ -128,7 +130,7 @@ class _Wrapper:
         problem = f"{shown(options.url)}: {describe_error(error, self._client)}"
         if not self._job.has_started:
             report(f"the command was not run: {problem}")
-            return EXIT_UNAVAILABLE
+            return EXIT_ERROR if isinstance(error, CaPathError) else EXIT_UNAVAILABLE
         report(problem)
         # A key can have been deleted at any time since the last renewal. After other errors, such as an outage at the
         # release, the guard has already established whether the lease covered the command.

@@ -87,13 +87,13 @@ def test_help(capsys, line):
     ("ending", "message"),
     [
         *((path, "the database") for path in ("/db1", "/1/2", "/-1", "/Zq1")),
-        *(
-            (f"?{option}=/no/file", f"'{option}': cannot read '/no/file'")
-            for option in ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
-        ),
+        ("?ssl_ca_certs=/no/file", "'ssl_ca_certs': cannot read '/no/file'"),
+        ("?ssl_certfile=/no/file&ssl_keyfile=/dev/null", "'ssl_certfile': cannot read '/no/file'"),
+        ("?ssl_certfile=/dev/null&ssl_keyfile=/no/file", "'ssl_keyfile': cannot read '/no/file'"),
         ("?ssl_ca_certs=/etc/hosts", "that it is PEM"),
+        ("?ssl_ca_certs=a%00b", "'ssl_ca_certs': cannot read"),
         ("?ssl_ca_certs=/", "'ssl_ca_certs': cannot read"),
-        ("?password=Zq1&ssl_keyfile=Zq2", "'ssl_keyfile': cannot read"),
+        ("?ssl_certfile=/dev/null&password=Zq1&ssl_keyfile=Zq2", "'ssl_keyfile': cannot read"),
     ],
 )
 @pytest.mark.parametrize("server_url", ["rediss://127.0.0.1:1", "rediss+sentinel://127.0.0.1:1/main"])

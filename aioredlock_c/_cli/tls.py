@@ -1,0 +1,56 @@
+"""Find the TLS settings of a URL with which no connection can succeed."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+
+from redis.asyncio import Redis, SSLConnection
+
+from .._admin.errors import CommandError
+from .._clients.errors import chain, names_of
+
+# The options that name a file, each with those that redis-py loads together with it.
+_IDENTITY = ("ssl_certfile", "ssl_keyfile")
+_LOADED_TOGETHER = {"ssl_ca_certs": ("ssl_ca_certs",), "ssl_certfile": _IDENTITY, "ssl_keyfile": _IDENTITY}
+
+
+class CaPathError(CommandError):
+    """A usage error that shows only when connecting: the URL's `ssl_ca_path` is needed, and cannot be read."""
+
+
+def _may_be_pem(path: str) -> bool:
+    if not (os.path.exists(path) and os.access(path, os.R_OK)) or os.path.isdir(path):
+        return False
+    if os.path.isfile(path):  # a pipe can be read only once
+        with open(path, "rb") as file:
+            return b"-----BEGIN " in file.read()
+    return True
+
+
+def names_unusable_file(option: str, options: Mapping[str, str]) -> bool:
+    """Return whether `option`, one of a URL's `options`, names a file that would make every connection fail."""
+    if option not in _LOADED_TOGETHER or _may_be_pem(options[option]):
+        return False
+    # Some versions of redis-py ignore a certificate without a key, and a key without a certificate.
+    files = {name: options.get(name) for name in _LOADED_TOGETHER[option]}
+    try:
+        SSLConnection(**files).ssl_context.get()  # type: ignore[arg-type]
+    except Exception:  # the type depends on the file and on the version of redis-py
+        return True
+    return False
+
+
+def check_ca_path(client: Redis, error: Exception) -> None:
+    """Raise CaPathError if `error` is a rejected certificate, and the client's `ssl_ca_path` cannot be read.
+
+    OpenSSL skips such a directory, so it is harmless as long as `ssl_ca_certs` or the system has the authority.
+    """
+    directories = client.connection_pool.connection_kwargs.get("ssl_ca_path")
+    if not directories or not any("SSLCertVerificationError" in names_of(each) for each in chain(error)):
+        return
+    if not any(os.path.isdir(each) and os.access(each, os.X_OK) for each in directories.split(os.pathsep)):
+        raise CaPathError(
+            "option 'ssl_ca_path': cannot read the directory, and the server's certificate was not verified without "
+            "it; check the path and its permissions, or pass a PEM file as ssl_ca_certs"
+        ) from None
