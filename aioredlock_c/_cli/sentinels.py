@@ -1,22 +1,16 @@
-"""Create, check and close the client of a `redis+sentinel://` URL."""
+"""Create and close the client of a `redis+sentinel://` URL."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import cast
 from urllib.parse import SplitResult
 
-from redis.asyncio import Redis, Sentinel, SentinelConnectionPool
+from redis.asyncio import Redis, Sentinel
 from redis.asyncio.connection import parse_url
-from redis.asyncio.sentinel import MasterNotFoundError
-from redis.exceptions import AuthenticationError, NoPermissionError, RedisError, ResponseError
 
-from .._admin.errors import CommandError, sentinels_of
+from .._admin.errors import sentinels_of
 from .._admin.node import Address
-from .._clients.errors import is_permanent
-from . import tls
 
 DEFAULT_PORT = 26379
 CREDENTIAL_OPTIONS = {"sentinel_username": "username", "sentinel_password": "password"}
@@ -51,40 +45,3 @@ async def closing(client: Redis) -> AsyncIterator[Redis]:
         for each in *sentinels_of(client), client:
             await stack.enter_async_context(each)
         yield client
-
-
-@asynccontextmanager
-async def explaining_mistakes(client: Redis) -> AsyncIterator[None]:
-    """Raise CommandError if the block cannot connect because the URL is wrong for the server or for every sentinel.
-
-    redis-py reports that like an outage, for whose end `run` would wait forever.
-    """
-    try:
-        yield
-    except MasterNotFoundError:
-        service = cast(SentinelConnectionPool, client.connection_pool).service_name
-        mistakes = await asyncio.gather(*(_mistake(each, service) for each in sentinels_of(client)))
-        if all(mistakes):
-            raise CommandError(mistakes[0]) from None
-        raise
-    except RedisError as error:
-        tls.check_ca_path(client, error)
-        raise
-
-
-async def _mistake(sentinel: Redis, service: str) -> str | None:
-    """Return why waiting for this sentinel cannot help, or None if it can."""
-    try:
-        if service not in await sentinel.sentinel_masters():
-            return "the sentinels do not monitor this SERVICE; use a name that SENTINEL MASTERS lists"
-    except (AuthenticationError, NoPermissionError):
-        return "the sentinels deny access; check sentinel_username, sentinel_password and their permissions"
-    except ResponseError:
-        return (
-            f"the hosts do not reply like sentinels, whose usual port is {DEFAULT_PORT}; check the addresses"
-        )
-    except RedisError as error:
-        tls.check_ca_path(sentinel, error)
-        if is_permanent(error, has_worked=False):
-            return "cannot connect to the sentinels; check their host names and TLS certificates"
-    return None

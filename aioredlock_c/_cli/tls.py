@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Mapping
+from contextlib import closing
 
-from redis.asyncio import Redis, SSLConnection
+from redis.asyncio import Redis, SentinelConnectionPool, SSLConnection
 
 from .._admin.errors import CommandError
-from .._clients.errors import chain, names_of
+from .._clients.errors import chain, failed_to_connect, is_permanent, names_of
+
+DEFAULT_PORT = 6379
+PLAIN_PING_TIMEOUT = (
+    1.0  # seconds that the test for a port without TLS may add to a failed connection attempt
+)
+# Any other error is no evidence: some servers use one to tell a client without TLS that the port requires it.
+_PLAIN_REPLIES = (b"+PONG", b"-NOAUTH", b"-NOPERM", b"-DENIED", b"-LOADING", b"-BUSY", b"-MASTERDOWN")
 
 # The options that name a file, each with those that redis-py loads together with it.
 _IDENTITY = ("ssl_certfile", "ssl_keyfile")
@@ -54,3 +63,33 @@ def check_ca_path(client: Redis, error: Exception) -> None:
             "option 'ssl_ca_path': cannot read the directory, and the server's certificate was not verified without "
             "it; check the path and its permissions, or pass a PEM file as ssl_ca_certs"
         ) from None
+
+
+async def _plain_ping(host: str, port: int) -> bytes:
+    reader, writer = await asyncio.open_connection(host, port)
+    with closing(writer):
+        writer.write(b"*1\r\n$4\r\nPING\r\n")
+        return await reader.read(max(map(len, _PLAIN_REPLIES)))
+
+
+async def is_port_without_tls(client: Redis, error: Exception) -> bool:
+    """Return whether a client with TLS has got `error` because its server replies without TLS.
+
+    Such a server takes the handshake for an incomplete command and stays silent, exactly like one that is overloaded.
+    Only a PING without TLS tells them apart. No credentials are sent with it.
+    """
+    pool = client.connection_pool
+    if not issubclass(pool.connection_class, SSLConnection):
+        return False
+    if not failed_to_connect(error) or is_permanent(error, has_worked=False):
+        return False
+    options = pool.connection_kwargs
+    address = options.get("host", "localhost"), options.get("port", DEFAULT_PORT)
+    if isinstance(pool, SentinelConnectionPool):
+        if pool.master_address is None:
+            return False
+        address = pool.master_address
+    try:
+        return (await asyncio.wait_for(_plain_ping(*address), PLAIN_PING_TIMEOUT)).startswith(_PLAIN_REPLIES)
+    except (OSError, ValueError, asyncio.TimeoutError):  # ValueError: the host name cannot be encoded
+        return False

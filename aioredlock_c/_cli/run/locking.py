@@ -11,7 +11,7 @@ from redis.asyncio import Redis, RedisCluster
 
 from ... import protect_locks
 from ..._admin.database import Database
-from ..._admin.errors import CommandError, describe_error
+from ..._admin.errors import CommandError
 from ..._clients.errors import is_permanent, is_transient
 from ..._compat import clock
 from ..._keys import AT_LEAST_SUFFIX
@@ -19,7 +19,8 @@ from ...exceptions import LockLostError
 from ...lock import Lock
 from ...semaphore import Semaphore
 from .. import sentinels
-from ..urls import SOCKET_TIMEOUT, normalized, shown
+from ..mistakes import describe_failure, explaining_mistakes
+from ..urls import SOCKET_TIMEOUT, normalized
 from .options import RunOptions
 from .outcome import report
 
@@ -97,14 +98,14 @@ async def _is_cluster(client: Redis, url: str, deadline: float) -> bool:
     has_reported = False
     while True:
         try:
-            async with sentinels.explaining_mistakes(client), Database(client) as database:
+            async with explaining_mistakes(client), Database(client) as database:
                 return database.is_cluster
         except Exception as error:
             if is_permanent(error, has_worked=False) or (left := deadline - clock.monotonic()) <= 0:
                 raise
             if not has_reported:
                 has_reported = True
-                report(f"waiting for {shown(url)}: {describe_error(error, client)}")
+                report(f"waiting for {describe_failure(url, client, error)}")
         await asyncio.sleep(min(left, RETRY_DELAY))
 
 

@@ -17,6 +17,7 @@ from ..._compat import clock, threads
 from ..._keys import AT_LEAST_SUFFIX
 from ...exceptions import LockLostError, LockNotAcquiredError
 from ...lock import Lock
+from ..mistakes import describe_failure
 from ..output import EXIT_ERROR
 from ..tls import CaPathError
 from ..urls import shown
@@ -127,11 +128,10 @@ class _Wrapper:
                 )
                 report(f"the command was not run: {options.name!r} {cause}")
             return options.busy_status
-        problem = f"{shown(options.url)}: {describe_error(error, self._client)}"
         if not self._job.has_started:
-            report(f"the command was not run: {problem}")
+            report(f"the command was not run: {describe_failure(options.url, self._client, error)}")
             return EXIT_ERROR if isinstance(error, CaPathError) else EXIT_UNAVAILABLE
-        report(problem)
+        report(f"{shown(options.url)}: {describe_error(error, self._client)}")
         # A key can have been deleted at any time since the last renewal. After other errors, such as an outage at the
         # release, the guard has already established whether the lease covered the command.
         was_removed = isinstance(error, LockLostError) and error.reason in ("deleted", "taken")

@@ -7,7 +7,7 @@ import redis.asyncio
 import running
 from support import tls
 from support.proxy import Proxy
-from support.servers import HOST
+from support.servers import HOST, running_server, start_server
 
 from aioredlock_c.__main__ import main
 
@@ -82,3 +82,50 @@ def test_a_missing_directory_that_is_needed_is_a_usage_error(who, runs, secured,
     assert (status, out) == (2, "") and "'ssl_ca_path': cannot read" in err
     status, _, err = who(f"{url}ssl_ca_path=/no/folder{os.pathsep}{tmp_path}")
     assert status == 2 and "certificate verify failed" in err
+
+
+# ---- TLS on one side only ----
+
+QUICKLY = "socket_connect_timeout=0.3"  # a server without TLS does not reply to the handshake
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [(), ("--requirepass", "Zq1")], ids=["open", "password"])
+def test_a_port_without_tls(who, runs, server_kind, options):
+    with running_server(server_kind, *options) as server:
+        url = f"rediss://:Zq1@{HOST}:{server.port}?{QUICKLY}"
+        results = {2: who(url), 69: runs.script("echo ran", "--url", url).result()}
+    for expected, (status, out, err) in results.items():
+        assert (status, out) == (expected, "") and "does not use TLS" in err and "Zq" not in err
+
+
+@pytest.mark.slow
+def test_sentinels_or_their_primary_without_tls(who, any_server, tmp_path):
+    context, authority = tls.authority(tmp_path)
+    config = f"sentinel monitor main {HOST} {any_server.port} 1"
+    sentinel = start_server(any_server.kind, "--sentinel", config=config)
+    try:
+        assert (
+            "sentinels do not use TLS" in who(f"rediss+sentinel://{HOST}:{sentinel.port}/main?{QUICKLY}")[2]
+        )
+        with Proxy(HOST, sentinel.port, tls=context) as proxy:
+            options = f"ssl_ca_certs={authority}&socket_connect_timeout=2"
+            assert (
+                "server does not use TLS"
+                in who(f"rediss+sentinel://{tls.NAME}:{proxy.port}/main?{options}")[2]
+            )
+    finally:
+        sentinel.stop()
+
+
+@pytest.mark.slow
+def test_a_suspended_server_is_not_taken_for_one_without_tls(who, any_server):
+    with running_server(any_server.kind) as server:
+        running.suspend(server.process.pid)
+        status, _, err = who(f"rediss://{HOST}:{server.port}?{QUICKLY}")
+    assert status == 2 and "Timeout" in err and "TLS" not in err
+
+
+def test_a_port_that_expects_tls(who, secured):
+    status, _, err = who(secured[0].replace("rediss:", "redis:"))
+    assert status == 2 and "use rediss://" in err
