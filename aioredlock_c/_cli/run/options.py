@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,6 +20,10 @@ MIN_LEASE = 1  # seconds; a shorter lease would leave under 50 ms for SIGKILL to
 MAX_LIMIT = 10**9
 # The parts of a lease that are left at each signal. A renewal is retried on a new connection when a third is left.
 TERM_AT, KILL_AT = 0.25, 0.05
+
+# The milliseconds of each unit, in the order in which they are written. `who` prints minutes as "min".
+_UNITS = {"d": 86_400_000, "h": 3_600_000, "m(?:in)?": 60_000, "s": 1000, "ms": 1}
+_DURATION = re.compile("".join(rf"(?:([0-9]*\.?[0-9]+) ?{unit} ?)?" for unit in _UNITS))
 
 
 @dataclass(frozen=True)
@@ -53,15 +58,27 @@ class RunOptions:
         return self.validity * (TERM_AT - KILL_AT)
 
 
-def _in_range(kind: type[float], low: float, high: float) -> Callable[[str], float]:
-    """Return an argparse type for an `int`, or for a `float` of seconds."""
+def _seconds(text: str) -> float:
+    """Parse a number of seconds, or a duration with units such as "1h30m". Raise ValueError for anything else."""
+    found = _DURATION.fullmatch(text.strip())
+    if found is None or not any(found.groups()):
+        return float(text)
+    return sum(float(count) * ms for count, ms in zip(found.groups("0"), _UNITS.values(), strict=True)) / 1000
+
+
+def _in_range(parse: Callable[[str], float], low: float, high: float) -> Callable[[str], float]:
+    """Return an argparse type. `parse` is `int` or `_seconds`."""
 
     def convert(text: str) -> float:
         with suppress(ValueError):
-            if low <= (number := kind(text)) <= high:
+            if low <= (number := parse(text)) <= high:
                 return number
-        expected = "an integer" if kind is int else "a number of seconds, without a unit,"
-        raise argparse.ArgumentTypeError(f"expected {expected} from {low:,} to {high:,.0f}")
+        limits = f"from {low:,} to {high:,.0f}"
+        if parse is int:
+            raise argparse.ArgumentTypeError(f"expected an integer {limits}")
+        raise argparse.ArgumentTypeError(
+            f"expected a duration {limits} seconds, such as 90, 1.5, 500ms, 30s, 5m, 1h30m or 1d"
+        )
 
     return convert
 
@@ -71,7 +88,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
     def add_seconds(name: str, minimum: float, text: str) -> None:
         parser.add_argument(
-            name, type=_in_range(float, minimum, _arguments.MAX_TTL), metavar="SECONDS", help=text
+            name, type=_in_range(_seconds, minimum, _arguments.MAX_TTL), metavar="TIME", help=text
         )
 
     def add_integer(name: str, minimum: int, maximum: int, text: str) -> None:

@@ -52,12 +52,13 @@ def refusal(capsys):
         (f"{SECRET_URL} -- true", "pass the server with --url"),
         (f"{SECRET_URL} --url {SECRET_URL} -- true", "pass the server with --url"),
         ("job --url redis://:Zq1#Zq2@127.0.0.1:1 -- true", "--url: expected redis://"),
-        ("job --wait -1 -- true", "--wait: expected a number of seconds, without a unit, from 0 to"),
+        ("job --wait -1 -- true", "--wait: expected a duration from 0 to"),
         ("job --wait nan -- true", "--wait: expected"),
-        ("job --at-most 5m -- true", "--at-most: expected a number of seconds, without a unit"),
+        ("job --at-most 49ms -- true", "--at-most: expected a duration from 0.05 to"),
+        ("job --at-most 99999d -- true", "--at-most: expected a duration"),
         ("job --at-most 0 -- true", "from 0.05 to 1,000,000,000"),
         ("job --at-least inf -- true", "--at-least: expected"),
-        ("job --lease 0.9 -- true", "--lease: expected a number of seconds, without a unit, from 1 to"),
+        ("job --lease 0.9 -- true", "--lease: expected a duration from 1 to"),
         (f"job --lease {SECRET_URL} -- true", "--lease: expected"),
         ("job --replicas 1 --grace 0.5 -- true", "--grace: expected"),
         ("job --replicas 1.5 -- true", "--replicas: expected an integer from 0 to 1,000"),
@@ -139,3 +140,22 @@ def test_the_wait(line, wait):
 def test_the_signals_follow_the_shorter_of_lease_and_grace(line, lease):
     options = parse(["run", "job", *line.split(), "--", "true"]).run
     assert (options.reserve, options.kill_delay) == pytest.approx((lease / 4, lease / 5))
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [
+        *{"30s": 30, "5m": 300, "1h30m": 5400, "1500ms": 1.5, "1d": 86400, "1d2h3m4s5ms": 93784.005}.items(),
+        *{"1.5h": 5400, ".5m": 30, "90m": 5400, "2 h 5 min": 7500, "1m500ms": 60.5, "5m\r": 300}.items(),
+        *{"90": 90, "1.5": 1.5, "1e3": 1000, "1_000": 1000, " 5 ": 5, "+5": 5}.items(),
+    ],
+)
+@pytest.mark.parametrize("option", ["wait", "at-least", "at-most", "lease", "grace"])
+def test_a_duration_may_have_units(option, text, seconds):
+    options = parse(["run", "job", "--replicas", "0", f"--{option}", text, "--", "true"]).run
+    assert getattr(options, option.replace("-", "_")) == seconds
+
+
+@pytest.mark.parametrize("text", ["1,5", "1,5s", "", "s", "1h30", "30m1h", "5m5m", "5M", "1w", "1:30", "-5s"])
+def test_an_ambiguous_duration_is_refused(refusal, text):
+    assert "--wait: expected a duration" in refusal("job", f"--wait={text}", "--", "true")
