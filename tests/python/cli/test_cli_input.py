@@ -3,8 +3,12 @@
 import asyncio
 
 import pytest
+import running
 
+from aioredlock_c import sync
 from aioredlock_c.__main__ import main
+
+runs = running.runs
 
 
 @pytest.fixture
@@ -97,3 +101,23 @@ def test_an_option_before_the_command(invoke, offline, line):
 @pytest.mark.parametrize("option", ["--help", "--version", "--vers"])
 def test_the_options_of_the_program_itself(invoke, option):
     assert invoke(option)[0] == 0
+
+
+@pytest.mark.parametrize("padded", ["{}\r", " {}", "{}\t", "{}\xa0", "\ufeff{}"], ids=ascii)
+def test_a_name_with_surrounding_whitespace_is_kept_with_a_warning(invoke, any_server, key, padded):
+    name, options = padded.format(key), ("--exact", "--url", any_server.url)
+    with sync.Lock(any_server.admin(), key):
+        for command in ["who"], ["release", "--force"]:
+            status, out, err = invoke(*command, name, *options)
+            assert (status, out) == (1, "nobody\n") and repr(name) in err and "whitespace" in err
+    with sync.Lock(any_server.admin(), name):
+        assert invoke("who", name, *options)[0] == 0
+    assert invoke("who", f"{key} inside", *options) == (1, "nobody\n", "")
+
+
+@pytest.mark.slow
+def test_run_warns_of_whitespace_and_keeps_it(runs):
+    command = ["sh", "-c", 'printf %s "$AIOREDLOCK_KEY"']
+    status, out, err = runs.spawn([*running.RUN, f"{runs.key}\r", "--", *command]).result()
+    assert (status, out) == (0, f"{runs.key}\r")
+    assert err.startswith("aioredlock-c: warning: ") and err.count("\n") == 1 and "\r" not in err
