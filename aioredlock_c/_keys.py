@@ -16,8 +16,8 @@ REDISSON_PREFIX = "redisson:"  # as in aioredlock-py
 TURN = "turn"  # the lock that orders its waiters
 READERS = "readers"  # the set of reader IDs; the lock of one reader is "<that key>:<ID>"
 # The roles of a large semaphore's keys, for `board_role`, in the order of its scripts' KEYS.
-BELL, LINE = "bell", "line"
-BOARD_ROLES = (BELL, "board", LINE, "waiters")
+BELL, LINE, WAITERS = "bell", "line", "waiters"
+BOARD_ROLES = (BELL, "board", LINE, WAITERS)
 # With `protect_locks`, each primary records in a term key since when it has been the primary. It gets no prefix.
 TERM_KEY = b"arl-term:v2"
 LEGACY_TERM_KEY = b"arl-term"  # of version 0.3, whose processes would overwrite any other format
@@ -75,6 +75,12 @@ def related_key(name: str, role: str, cluster: bool) -> str | None:
 def board_role(role: str, limit: int) -> str:
     """Return the role for `related_key` of one of BOARD_ROLES. Semaphores with different limits share no board."""
     return f"{role}-{limit}"
+
+
+def board_key_beside(bell_key: str, role: str) -> str:
+    """Return the key for another of BOARD_ROLES on the same board as a bell."""
+    prefix, _, limit = bell_key.rpartition(BELL)
+    return f"{prefix}{role}{limit}"
 
 
 def check_prefix(name: str | None) -> str:

@@ -58,16 +58,22 @@ class Database:
                     self._nodes[address] = self.seed
                 self._slots.update(dict.fromkeys(range(first, last + 1), self._node_at(address)))
         elif isinstance(ranges, NoPermissionError):
-            # Every user may send HELLO. Its reply is a map in RESP3, and a flat list in RESP2.
-            hello: object = await self.seed.attempt("HELLO")
-            fields = list(hello.values()) if isinstance(hello, dict) else hello
-            self.is_cluster |= b"cluster" in strings_in(fields)
+            self.is_cluster |= b"cluster" in await self._hello()
         elif isinstance(ranges, ResponseError) and "unknown command" in str(ranges):
             role = await self.seed.attempt("ROLE")
             if isinstance(role, list) and role[:1] == [b"sentinel"]:
                 raise CommandError(
                     "this is a sentinel, which stores no locks; use redis+sentinel://HOST:PORT/SERVICE"
                 )
+
+    async def _hello(self) -> set[bytes]:
+        """Return the words with which the server describes itself. Every user may send HELLO."""
+        hello: object = await self.seed.attempt("HELLO")  # a map in RESP3, and a flat list in RESP2
+        return set(strings_in(list(hello.values()) if isinstance(hello, dict) else hello))
+
+    async def is_standalone_primary(self) -> bool:
+        """Return whether all processes connect to this server. A replica has their keys, but not their channels."""
+        return not self.is_cluster and {b"standalone", b"master"} <= await self._hello()
 
     def _node_at(self, address: Address) -> NodeConnection:
         if address not in self._nodes:
@@ -132,6 +138,10 @@ class Database:
     async def for_each(self, verb: str, keys: Sequence[bytes], *arguments: bytes | int) -> list[Reply]:
         """Run `verb key arguments...` for each key. Error replies are returned, not raised."""
         return await self._route([(key, (verb, key, *arguments)) for key in keys])
+
+    async def for_each_field(self, verb: str, fields: Sequence[tuple[bytes, bytes]]) -> list[Reply]:
+        """Like `for_each`, for pairs of a hash's key and a field."""
+        return await self._route([(key, (verb, key, field)) for key, field in fields])
 
     async def run_script(self, script: str, keys: Sequence[bytes], *arguments: bytes | str) -> Reply:
         """Run a script on the node of its first key. An error reply is returned, not raised."""

@@ -3,32 +3,24 @@
 from __future__ import annotations
 
 import re
-import time
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 
 from redis.exceptions import NoPermissionError
 
 from .. import _keys
-from ..owner import owner_in
 from .database import Database
 from .node import expect, is_wrong_type
+from .processes import MAX_CLOCK_LEAD, TOKEN, Processes, Waiter, owner_of
 
 MAX_TOKEN_BYTES = 255  # one more byte is read, to detect longer values
 MISSING = -2  # PTTL's reply
-
-# Hex digits 7 to 12 of our tokens are a timestamp (src/python/system.c). All four are in seconds.
-STAMP_UNIT = 16
-STAMP_PERIOD = STAMP_UNIT << 24
-MAX_RECENT_AGE = 24 * 3600
-MAX_CLOCK_LEAD = 2 * 3600
+MAX_RECENT_AGE = 24 * 3600  # seconds; up to this age, the timestamp in a UUID is a sign of a lock
+_ALMOST_A_MINUTE = 45  # seconds
 
 _UUID = re.compile(rb"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}(:.*)?", re.DOTALL)
-_OUR_FORMAT = re.compile(
-    rb"[0-9a-f]{8}-[0-9a-f]{4}-[48][0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}(:[^:]*:\d+(:\S+)?)?"
-)
 _REDIS_PY_FORMAT = re.compile(rb"[0-9a-f]{12}[14][0-9a-f]{3}[89ab][0-9a-f]{15}")
 _NUMBER_OR_PROSE = re.compile(rb"\A-?\d*(\.\d+)?\Z|[\x00- ]")
 
@@ -54,18 +46,23 @@ class Role(Enum):
     TURN = "next in line"
 
 
-def _rounded_age(seconds: int) -> str:
-    """Describe an age in minutes, because a token's timestamp is accurate only to 16 s."""
-    if seconds < 45:
-        return "less than a minute"
+def in_minutes(seconds: int) -> str:
+    """Describe an age briefly. It is rounded, because a token's timestamp is accurate only to 16 s."""
+    if seconds < _ALMOST_A_MINUTE:
+        return "< 1 min"
     hours, minutes = divmod(round(seconds / 60), 60)
-    return f"about {hours} h {minutes} min" if hours else f"about {minutes} min"
+    return f"{hours} h {minutes} min" if hours else f"{minutes} min"
+
+
+def rounded_age(seconds: int) -> str:
+    """Like `in_minutes`, for a sentence."""
+    return "less than a minute" if seconds < _ALMOST_A_MINUTE else f"about {in_minutes(seconds)}"
 
 
 def lease_summary(age: int | None, ttl_ms: int, waiting: int | None) -> str:
     """Describe a lease. `age` is in seconds; None means unknown."""
-    since = "" if age is None else f"requested {_rounded_age(age)} ago; "
-    expiry = "for ever" if ttl_ms < 0 else f"for {ttl_ms / 1000:.1f} s, unless it is renewed"
+    since = "" if age is None else f"requested {rounded_age(age)} ago, including any wait; "
+    expiry = "never expires" if ttl_ms < 0 else f"expires in {ttl_ms / 1000:.1f} s, unless it is renewed"
     if waiting is None:
         return f"{since}{expiry}; the queue could not be read"
     waiters = "1 process waits" if waiting == 1 else f"{waiting} processes wait"
@@ -86,11 +83,21 @@ class KeyEntry:
     role: Role | None = None
     lock_name: str | None = None  # of the ReadWriteLock
     turn: KeyEntry | None = None  # a writer's second key
+    disconnected: bool = False  # the holder's process is known to have no lock connection
+    queues: list[str] = field(default_factory=list)  # the keys whose queues `waiting` counts, in order
+    bells: list[str] = field(default_factory=list)  # of a permit: those of the boards whose line has waiters
+    waiters: list[Waiter] | None = None  # set by `read_waiters`; None: unknown
 
     @property
     def title(self) -> str:
         """The name to show: that of the ReadWriteLock, or else the key."""
         return self.lock_name or self.name
+
+    @property
+    def semaphore(self) -> str | None:
+        """The name of the semaphore, if this is a permit."""
+        found = _keys.PERMIT_KEY.fullmatch(self.name)
+        return found["name"] if found and self.kind >= Kind.RECOGNIZED else None
 
     @property
     def is_uuid(self) -> bool:
@@ -110,17 +117,18 @@ class KeyEntry:
     @property
     def owner(self) -> str:
         """Host, process ID and label, as far as they are known; otherwise the token."""
-        if self.channel is not None and b":" not in self.value:
-            return self.channel.decode(errors="replace").split(":", 2)[2]
-        return owner_in(self.value) or ""
+        return owner_of(self.value, self.channel)
 
     @property
     def lease(self) -> str:
-        """The role, age, expiry and queue length in words."""
+        """The role, connection, age, expiry and queue length in words."""
         if self.records_start:
             return f"records a job's last start; at_least allows the next one in {self.ttl_ms / 1000:.1f} s"
-        summary = lease_summary(self.age, self.ttl_ms, self.waiting)
-        return summary if self.role is None else f"{self.role.value}; {summary}"
+        waiting = self.waiting if self.waiters is None else len(self.waiters)
+        parts = [lease_summary(self.age, self.ttl_ms, waiting)]
+        if self.disconnected:
+            parts.insert(0, "its process is no longer connected")
+        return "; ".join(parts if self.role is None else [self.role.value, *parts])
 
 
 def _kind_of_foreign(entry: KeyEntry) -> Kind:
@@ -148,26 +156,13 @@ def _kind_of_ours(entry: KeyEntry, age: int) -> Kind:
     return Kind.RECOGNIZED if entry.serves_queue or named or recent else Kind.POSSIBLE
 
 
-def _token_age(token: bytes, now: int) -> int:
-    """Return the age in seconds, which is negative if the holder's clock is ahead."""
-    elapsed = (now // STAMP_UNIT - int(token[6:8] + token[9:13], 16)) * STAMP_UNIT
-    return (elapsed + STAMP_PERIOD // 2) % STAMP_PERIOD - STAMP_PERIOD // 2
-
-
-async def _process_channels(database: Database) -> dict[bytes, bytes]:
-    """Return the channels of connected processes by their prefix, or none if they cannot be listed."""
-    reply = await database.seed.attempt("PUBSUB", "CHANNELS", _keys.OWNER_CHANNEL_PATTERN)
-    channels = [expect(each, bytes) for each in reply] if isinstance(reply, list) else []
-    return {channel[: len(_keys.owner_channel_prefix(0))]: channel for channel in channels}
-
-
 async def classify(database: Database, entries: Sequence[KeyEntry]) -> None:
     """Fill in each entry's kind and, where the server provides them, its holder, age and queue length."""
     ours = []
     for entry in entries:
         if _keys.BELL_KEY.fullmatch(entry.name):
             entry.kind = Kind.DATA
-        elif len(entry.value) <= MAX_TOKEN_BYTES and _OUR_FORMAT.fullmatch(entry.value):
+        elif len(entry.value) <= MAX_TOKEN_BYTES and TOKEN.fullmatch(entry.value):
             ours.append(entry)
         else:
             entry.kind = _kind_of_foreign(entry)
@@ -179,16 +174,21 @@ async def classify(database: Database, entries: Sequence[KeyEntry]) -> None:
     for entry, length in zip(queued, lengths, strict=True):
         if not is_wrong_type(length):  # while waiters poll, the queue key is a string
             entry.waiting = length if isinstance(length, int) else None
+            entry.queues = [entry.name] if entry.waiting else []
 
-    channels = await _process_channels(database)
-    clock = await database.seed.attempt("TIME")
-    now = int(expect(clock[0], bytes) if isinstance(clock, list) else time.time())
+    processes = await Processes.read(database)
     for entry in ours:
-        age = _token_age(entry.value, now)
-        entry.channel = channels.get(_keys.owner_channel_prefix(int(entry.value[:6], 16)).encode())
+        age = processes.age_of(entry.value)
+        entry.channel = processes.channel_of(entry.value)
         entry.kind = _kind_of_ours(entry, age)
         if entry.channel is not None:  # otherwise the token may be from a release without timestamps
             entry.age = max(age, 0)
+
+    # Only a process that serves the queue has a channel with its name, and none has on a cluster.
+    absent = [each for each in queued if each.kind >= Kind.RECOGNIZED and processes.lacks_channel(each.value)]
+    if absent and await database.is_standalone_primary():
+        for entry in absent:
+            entry.disconnected = not entry.records_start
 
 
 async def read_entries(
@@ -242,14 +242,17 @@ async def count_permit_waiters(database: Database, entries: Iterable[KeyEntry]) 
     for entry in entries:
         if entry.kind >= Kind.RECOGNIZED and (found := _keys.PERMIT_KEY.fullmatch(entry.name)):
             semaphores[found["name"]][int(found["number"])] = entry
-    names_by_key = {
-        database.encode(key): name
+    names_by_bell = {
+        bell: name
         for name, permits in semaphores.items()
         for limit in _possible_limits(set(permits))
-        if (key := _keys.related_key(name, _keys.board_role(_keys.LINE, limit), database.is_cluster))
+        if (bell := _keys.related_key(name, _keys.board_role(_keys.BELL, limit), database.is_cluster))
     }
-    lengths = await database.for_each("LLEN", list(names_by_key))
-    for name, length in zip(names_by_key.values(), lengths, strict=True):
+    lines = [database.encode(_keys.board_key_beside(bell, _keys.LINE)) for bell in names_by_bell]
+    for (bell, name), length in zip(
+        names_by_bell.items(), await database.for_each("LLEN", lines), strict=True
+    ):
         if isinstance(length, int) and length:
             for permit in semaphores[name].values():
                 permit.waiting = max(permit.waiting or 0, length)  # a process can be in a queue and the list
+                permit.bells.append(bell)

@@ -6,9 +6,9 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from redis.exceptions import NoPermissionError
+from redis.exceptions import NoPermissionError, RedisError
 
-from .._keys import PERMIT_INFIX, READERS, REDISSON_PREFIX, permit_key, related_key
+from .._keys import AT_LEAST_SUFFIX, PERMIT_INFIX, READERS, REDISSON_PREFIX, permit_key, related_key
 from .database import Database
 from .entries import KeyEntry, Kind, count_permit_waiters, read_entries
 from .errors import CommandError
@@ -105,3 +105,12 @@ async def look_up(database: Database, name: str, exact: bool = False) -> Candida
         raise CommandError(f"cannot read the key '{key}' ({database.describe(found.denied[key])}){hint}")
     found.denied |= denied_readers
     return found
+
+
+async def read_last_start(database: Database, name: str) -> KeyEntry | None:
+    """Return the key with which `at_least` keeps the job `name` from starting, if it exists and can be read."""
+    try:
+        entries, _ = await read_entries(database, [name + AT_LEAST_SUFFIX])
+    except RedisError:  # whether the lock is held does not depend on this key
+        return None
+    return next((entry for entry in entries if entry.kind >= Kind.POSSIBLE and entry.ttl_ms >= 0), None)

@@ -62,6 +62,7 @@ def _assign_reader_or_turn(entry: KeyEntry) -> None:
 async def _assign_writer(database: Database, entry: KeyEntry, turn: KeyEntry) -> None:
     """Add the turn's waiters to a held key, and mark that key as a writer if its process also holds the turn."""
     entry.waiting = None if entry.waiting is None or turn.waiting is None else entry.waiting + turn.waiting
+    entry.queues += turn.queues
     process = entry.value[PROCESS_TAG]
     if turn.value[PROCESS_TAG] != process:
         return  # the key is held by a plain Lock, and the turn's holder waits for it

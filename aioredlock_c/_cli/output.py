@@ -6,11 +6,13 @@ import json
 import os
 import shlex
 import sys
-from collections.abc import Iterable, Mapping
+import unicodedata
+from collections.abc import Iterable, Mapping, Sequence
 
 from .._log import printable
 
 EXIT_OK, EXIT_FREE, EXIT_ERROR = 0, 1, 2
+MAX_COLUMN_WIDTH = 48  # a longer cell shifts its own row, instead of making every row wrap
 
 
 def shell_word(text: str) -> str:
@@ -27,6 +29,24 @@ def shell_word(text: str) -> str:
 def print_json(objects: Iterable[Mapping[str, object]]) -> None:
     """Print a JSON array with one object on each line."""
     print("[" + ",\n ".join(map(json.dumps, objects)) + "]")
+
+
+def _width(text: str) -> int:
+    """Return the number of cells that printable text takes in a terminal."""
+    spacing = (char for char in text if not unicodedata.combining(char))
+    return sum(2 if unicodedata.east_asian_width(char) in ("W", "F") else 1 for char in spacing)
+
+
+def print_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
+    """Print aligned columns. A column without any text is left out."""
+    cells = [header, *([printable(cell) for cell in row] for row in rows)]
+    columns = []
+    for column in zip(*cells, strict=True):
+        if any(column[1:]):
+            width = max(each for each in map(_width, column) if each <= MAX_COLUMN_WIDTH)
+            columns.append([cell + " " * (width - _width(cell)) for cell in column])
+    for row in zip(*columns, strict=True):
+        print("  ".join(row).rstrip())
 
 
 def note(line: str) -> None:

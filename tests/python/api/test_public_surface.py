@@ -20,7 +20,7 @@ SHARED_EXPORTS = """
 EXPORTS = {
     "aioredlock_c": f"{SHARED_EXPORTS} Redisson Relay aclose",
     "aioredlock_c.sync": SHARED_EXPORTS,
-    "aioredlock_c.holders": "Held Holders PAGE PERMITS everywhere",
+    "aioredlock_c.holders": "Held Holders PAGE PERMITS Waiter everywhere",
     "aioredlock_c.testing": "Server server",
 }
 
@@ -56,8 +56,9 @@ MEMBERS = {
         acquired bytes_in bytes_out given_up granted handed_off held_now lost polled protected
         queued_now reconnects released renewals renewed_elsewhere standby_renewals tries waiting_now
     """,
-    "aioredlock_c.holders.Held": "asked left name owner value waiting",
+    "aioredlock_c.holders.Held": "asked left name owner value waiters waiting",
     "aioredlock_c.holders.Holders": "all of release",
+    "aioredlock_c.holders.Waiter": "age_seconds disconnected owner",
     "aioredlock_c.testing.Server": "down free held held_sync holds pass_time pass_time_sync take up",
 }
 CONTEXT_MANAGER = {"__enter__", "__exit__", "__aenter__", "__aexit__"}

@@ -312,7 +312,8 @@ def test_a_listing_hides_values_and_reads_each_key_once(
     output = text.out + cli("who", "--json", url=url).out
     assert not [secret for secret in secrets if secret[-12:] in output]
     assert json.loads(cli("who", "--json", "--match", "st*", url=url).out) == [
-        {"key": "stuck", "kind": "possible", "owner": None, "ttl_ms": None, "age_seconds": None, "waiting": 0}
+        {"key": "stuck", "kind": "possible", "owner": None, "ttl_ms": None, "age_seconds": None}
+        | {"waiting": 0, "waiters": []}
     ]
     assert cli("who", "free", "--json", url=url) == (1, "[]\n", "")
 
@@ -323,7 +324,7 @@ def test_the_holders_clock_is_ahead(cli: Cli, db: Any, lead: int) -> None:
     with db.pubsub() as holder:
         holder.subscribe("arl:abcdef:web-3:4711")
         assert holder.get_message(timeout=20)
-        assert cli("who").out.startswith("job  web-3:4711  requested less than a minute ago;")
+        assert cli("who").out.startswith("job  web-3:4711  requested less than a minute ago,")
 
 
 def test_control_characters_are_escaped(cli: Cli, db: Any) -> None:
@@ -541,7 +542,7 @@ def test_a_pattern_as_the_name_mentions_match(cli: Cli, db: Any, command: tuple[
     ("age", "text"), [(16, "less than a minute"), (1568, "about 26 min"), (7184, "about 2 h 0 min")]
 )
 def test_the_age_is_no_more_precise_than_a_token(age: int, text: str) -> None:
-    assert lease_summary(age, 1000, 0).startswith(f"requested {text} ago;")
+    assert lease_summary(age, 1000, 0).startswith(f"requested {text} ago,")
 
 
 def test_an_empty_host_is_localhost_with_a_warning(cli: Cli, private: Server) -> None:

@@ -50,7 +50,9 @@ def test_who_shows_the_holder_its_ttl_and_the_waiters(
             await aeventually(lambda: stats(other)["queued_now"])
             status, lines = await call("who", key)
             assert (status, lines[0]) == (0, f"{socket.gethostname()}:{os.getpid()}")
-            summary = r"requested less than a minute ago; for (59|60)\.\d s, .*; 1 process waits in the queue"
+            summary = (
+                r"requested .* ago, including any wait; expires in (59|60)\.\d s, .*; 1 process waits .*"
+            )
             assert re.fullmatch(f"{key}: {summary}", lines[1])
             waits.cancel()
             await asyncio.wait([waits])

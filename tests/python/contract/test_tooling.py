@@ -3,6 +3,8 @@
 import asyncio
 import json
 import os
+import re
+import socket
 
 import pytest
 from redis.exceptions import ConnectionError
@@ -85,6 +87,23 @@ async def test_who_names_the_holder(scene, capsys):
     assert await owners(*listing) == [owner] * len(names)
     await holder.leave()
     assert await owners(names[0]) == await owners(*listing) == []
+
+
+@for_each()
+async def test_who_names_the_waiter(scene, capsys):
+    async def who(*arguments):
+        await finished(in_thread(command_line, ["who", *arguments, "--url", scene.servers[0].url]))
+        return capsys.readouterr()
+
+    rival = await scene.rival().entered()
+    await scene.queued(waiter := scene.holder())
+    name, me = scene.subject.rivals[0].names(scene.name)[0], f"{socket.gethostname()}:{os.getpid()}"
+    for arguments in [name], ["--match", f"*{scene.name}*"]:
+        entries = json.loads((await who(*arguments, "--json")).out)
+        assert {tuple(each["owner"] for each in entry["waiters"]) for entry in entries} - {()} == {(me,)}
+    assert re.findall(r"waiter \d+: ([^,]+)", (await who(name)).err) == [me]
+    await rival.leave()
+    await waiter.leave()
 
 
 @for_each()
