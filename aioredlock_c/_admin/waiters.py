@@ -20,14 +20,14 @@ _QUEUE_ENTRY = re.compile(rb"(?P<channel>[0-9a-f]{16}) (?P<token>%b) \d+" % TOKE
 _CHANNEL_FIELD, _NO_CHANNEL = slice(3, 4), b"-"
 
 
-class _Place(NamedTuple):
+class _Queued(NamedTuple):
     """A process in a queue, or in the line of a large semaphore. Without a token or a channel, that is empty."""
 
     channel: bytes
     token: bytes
 
 
-_Queues = dict[str, list[_Place]]  # by the key of their lock; a queue that could not be read is missing
+_Queues = dict[str, list[_Queued]]  # by the key of their lock; a queue that could not be read is missing
 
 
 async def _read_lists(database: Database, keys: Mapping[str, bytes]) -> dict[str, list[bytes]]:
@@ -44,7 +44,7 @@ async def _read_queues(database: Database, names: Iterable[str]) -> _Queues:
     lists = await _read_lists(database, {name: database.queue_key(name) for name in names})
     return {
         name: [
-            _Place(_keys.CHANNEL_PREFIX.encode() + found["channel"], found["token"])
+            _Queued(_keys.CHANNEL_PREFIX.encode() + found["channel"], found["token"])
             for found in filter(None, map(_QUEUE_ENTRY.fullmatch, elements))
         ]
         for name, elements in lists.items()
@@ -83,7 +83,7 @@ async def _in_order_of_lines(database: Database, bells: _Queues) -> _Queues:
             tokens = dict(bells[bell])
             channels = [b"".join(each.split()[_CHANNEL_FIELD]) for each in own if isinstance(each, bytes)]
             result[bell] = [
-                _Place(channel if channel != _NO_CHANNEL else b"", tokens.get(channel, b""))
+                _Queued(channel if channel != _NO_CHANNEL else b"", tokens.get(channel, b""))
                 for channel in channels
             ]
     return result
