@@ -71,13 +71,31 @@ void address_attempt_at(struct sim *sim, struct process *process, arl_ns at)
 
 /* ---- faults ---- */
 
+/* A series of calls lets connection attempts time out, and so it does with lookups although a sentinel replies. */
+static bool makes_calls(const struct sim *sim, const struct process *process)
+{
+    return is_cut_off_by(sim, process, CUT_OFF_BUSY) ||
+           (is_cut_off_by(sim, process, CUT_OFF_SILENT) && process->address.sentinel_replies);
+}
+
 static void on_call(struct sim *sim, struct alarm *alarm)
 {
     struct process *process = ALARM_OF(alarm, struct process, address.call);
-    if (!is_cut_off_by(sim, process, CUT_OFF_BUSY))
+    if (!makes_calls(sim, process))
         return;
     process_keep_gil(sim, process, dice_between(&sim->dice, sim->plan.ttl / 10, sim->plan.ttl / 2));
     agenda_set(&sim->agenda, alarm, process->stalled_until + dice_between(&sim->dice, 1, ARL_MS));
+}
+
+/* The calls are the work of the process's holders, so these do not release before the last one. */
+static void begin_calls(struct sim *sim, struct process *process)
+{
+    for (int i = 0; i < sim->plan.tasks; i++) {
+        struct task *task = &process->tasks[i];
+        if (task->stage == STAGE_HELD)
+            task->hold_until = arl_ns_max(task->hold_until, process->address.cut_off_until);
+    }
+    agenda_set(&sim->agenda, &process->address.call, sim->now);
 }
 
 void address_cut_off(struct sim *sim, struct process *process)
@@ -93,8 +111,8 @@ void address_cut_off(struct sim *sim, struct process *process)
          (long long)(duration / ARL_MS));
     process_disturb(process, address->cut_off_until);
     process->watchdog.hindered = true;
-    if (address->cut_off == CUT_OFF_BUSY)
-        agenda_set(&sim->agenda, &address->call, sim->now);
+    if (makes_calls(sim, process))
+        begin_calls(sim, process);
     else if (dice_chance(&sim->dice, 25))
         process_stall(sim, process, plan_stall(&sim->plan, &sim->dice));
     else if (dice_chance(&sim->dice, 25))
