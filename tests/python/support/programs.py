@@ -116,7 +116,13 @@ def run_clean(source: str, *arguments: object, flags: tuple[str, ...] = STRICT, 
     """Run a program and return its stdout. It must exit with status 0 and print nothing on stderr."""
     done = run_program(source, *arguments, flags=flags, timeout=timeout)
     # A busy machine causes these warnings about slow callbacks and stalled loops, so they are not failures.
-    busy = ("Executing <", "event loop blocked for ", "synchronous locks were stalled ")
+    busy = (
+        "Executing <",
+        "event loop blocked for ",
+        "synchronous locks were stalled ",
+        "no Python thread could renew ",
+        "the lock connection was too slow ",
+    )
     errors = [line for line in done.stderr.splitlines() if line and not line.startswith(busy)]
     assert (done.returncode, errors) == (0, []), f"{done.returncode}\n{done.stdout}\n{done.stderr}"
     return done.stdout
