@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import weakref
 from collections.abc import Callable
 from typing import TypeAlias
@@ -17,21 +18,18 @@ CONFIRM_DELAY = 0.02  # seconds until a suspected self-deadlock is confirmed; a 
 CONFIRM_RETRY_DELAY = 1.0  # seconds before a confirmation that has failed is repeated
 GENERATOR_DELAY = 1.0  # seconds of waiting for the caller's own suspended generator before a warning
 
-_NOT_REENTRANT = (
-    "The lock is not reentrant: release it first, or use RLock with the same client in both places"
-)
-
 _Hold: TypeAlias = _core.CoreHold[Client, Session]
 
 
 def check_self_wait(
-    waiting: _Hold, held: _Hold, *, unlimited: bool, same_lock: bool, suspended: bool
+    waiting: _Hold, held: _Hold, advice: str, *, unlimited: bool, same_lock: bool, suspended: bool
 ) -> None:
     """Fail a wait that can never end, and log one that probably cannot succeed.
 
     Args:
         waiting: The acquisition that has just started.
         held: A hold of the same owner on a key of the same name, possibly on another server.
+        advice: What the owner of `held` can do instead.
         unlimited: The wait has no timeout.
         same_lock: Both belong to one lock object.
         suspended: `held` belongs to a suspended generator, which something else may resume or close.
@@ -53,11 +51,12 @@ def check_self_wait(
         return  # threads commonly wait for the expiry of a lock that they never release
     if held.session is not waiting.session or not held.options.renewed:
         # A second client may use another server, and a key that is not renewed may have been deleted unnoticed.
-        _Confirmation(waiting, held, _fail if fatal else _log_futile_wait).schedule(CONFIRM_DELAY)
+        react = functools.partial(_fail if fatal else _log_futile_wait, advice=advice)
+        _Confirmation(waiting, held, react).schedule(CONFIRM_DELAY)
     elif fatal:
-        raise _deadlock_error(waiting)
+        raise _deadlock_error(waiting, advice)
     else:
-        _log_futile_wait(waiting)
+        _log_futile_wait(waiting, advice)
 
 
 class _Confirmation:
@@ -87,27 +86,27 @@ class _Confirmation:
             self._react(waiting)
 
 
-def _fail(waiting: _Hold) -> None:
-    waiting.fail_acquire(_deadlock_error(waiting))
+def _fail(waiting: _Hold, advice: str) -> None:
+    waiting.fail_acquire(_deadlock_error(waiting, advice))
 
 
 def _kind_of(waiting: _Hold) -> str:
     return "task" if waiting.thread is None else "thread"
 
 
-def _deadlock_error(waiting: _Hold) -> RuntimeError:
+def _deadlock_error(waiting: _Hold, advice: str) -> RuntimeError:
     return RuntimeError(
         f"lock {waiting.key!r} is already held by the current {_kind_of(waiting)}, which would wait forever "
-        f"(deadlock). {_NOT_REENTRANT}. If another {_kind_of(waiting)} is going to end the block, as with an ExitStack "
+        f"(deadlock). {advice}. If another {_kind_of(waiting)} is going to end the block, as with an ExitStack "
         "that you hand over, use acquire() and release() instead"
     )
 
 
-def _log_futile_wait(waiting: _Hold) -> None:
+def _log_futile_wait(waiting: _Hold, advice: str) -> None:
     log.warning(
         "lock %r is already held by the current task, which is waiting for it again. %s",
         waiting.key,
-        _NOT_REENTRANT,
+        advice,
     )
 
 

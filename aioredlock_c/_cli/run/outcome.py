@@ -8,6 +8,7 @@ import sys
 from contextlib import suppress
 
 from ..._log import printable
+from ...exceptions import LockLostError
 
 EXIT_UNAVAILABLE, EXIT_BUSY = 69, 75  # EX_UNAVAILABLE and EX_TEMPFAIL of sysexits.h
 EXIT_AT_MOST, EXIT_LOST = 124, 125  # as for timeout(1), when the time is up and when it fails
@@ -27,4 +28,6 @@ class ReportHandler(logging.Handler):
     """Reports the lock's warnings, such as that of an outage, without tracebacks."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        report(record.getMessage())
+        is_loss = any(isinstance(each, LockLostError) for each in record.args or ())
+        if not is_loss:  # `run` reports a loss itself, together with what became of the command
+            report(record.getMessage())

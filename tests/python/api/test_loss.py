@@ -17,7 +17,7 @@ from support.proxied import proxy_before, via
 from support.servers import Server
 from support.waiting import aeventually, iterations
 
-from aioredlock_c import LockLostError, LockNotOwnedError, Redisson
+from aioredlock_c import Lock, LockLostError, LockNotOwnedError, Redisson, stats
 
 EX = 0.3
 
@@ -142,7 +142,7 @@ def test_a_deletion_is_reported_within_one_renewal_interval(
         raise AssertionError(delays)
 
     run(main, any_server)
-    assert told(caplog) == []
+    assert all("was lost" in text for text in told(caplog))
 
 
 async def by_overwriting(server: Server, lock: Redisson) -> None:
@@ -229,7 +229,7 @@ def test_release_after_a_loss_raises_and_the_object_is_reusable(
 def test_a_loss_first_seen_by_the_release(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """release() raises after an expiry and after a takeover. Only the expiry is also logged."""
+    """release() raises after an expiry and after a takeover. Both are also logged."""
 
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, ex=EX, stall_limit=0)
@@ -246,7 +246,28 @@ def test_a_loss_first_seen_by_the_release(
         free(any_server, key)
 
     run(main, any_server)
-    assert len(told(caplog)) == 1
+    assert len(told(caplog)) == 2
+
+
+@pytest.mark.parametrize("told_by", ["on_lost", "release", "nothing"])
+@pytest.mark.wall_clock
+def test_a_lock_with_a_timeout_logs_only_a_loss_that_nothing_else_reports(
+    run, any_server, key, told_by, caplog
+):
+    async def main(redis):
+        on_lost = (lambda *_: None) if told_by == "on_lost" else None
+        lock = Lock(redis, key, timeout=60 if told_by == "release" else EX, on_lost=on_lost)
+        assert await lock.acquire()
+        if told_by == "release":
+            await redis.delete(key)
+        else:
+            await aeventually(lambda: stats(redis)["lost"])
+            await iterations(3)
+        with pytest.raises(LockLostError):
+            await lock.release()
+
+    run(main, any_server)
+    assert len(told(caplog)) == (told_by == "nothing")
 
 
 @pytest.mark.parametrize("losing", ["by expiry", "by the server"])
@@ -271,7 +292,8 @@ def test_a_loss_first_seen_at_the_exit(
         if losing == "by expiry"
         else "somebody else has taken it"
     )
-    assert told(caplog) == [f"lock '{key}' was lost: {how}"]
+    [text] = told(caplog)
+    assert text.startswith(f"lock '{key}' was lost: {how}")
 
 
 @pytest.mark.wall_clock

@@ -23,6 +23,14 @@ def test_arguments_reach_the_command_unchanged(runs):
     assert result == (0, "".join(f"[{each}]" for each in arguments), "")
 
 
+def test_a_loss_is_reported_once(runs):
+    run = runs.script(WAITS).ready()
+    runs.admin.delete(runs.key)
+    run.proceed()
+    status, _, err = run.result()
+    assert (status, err.count("was lost")) == (125, 1)
+
+
 def test_the_command_holds_the_lock_and_gets_its_key_and_fencing_token(runs):
     run = runs.script(f'{WAITS}; echo "$AIOREDLOCK_KEY $AIOREDLOCK_FENCE"; exit 3').ready()
     assert not sync.Lock(runs.admin, runs.key).acquire(blocking=False)

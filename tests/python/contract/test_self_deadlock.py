@@ -305,3 +305,28 @@ async def test_an_upgrade_behind_a_generator_keeps_no_reader_out(scene):
     await on_new_actor(threaded, *block.end)
     await finished(writer)
     await actor.end()
+
+
+@for_each([subject for subject in CLASSES if subject.kind == "read"])
+async def test_an_upgrade_through_a_second_client_is_told_to_release_the_read_lock(scene):
+    threaded = scene.subject.threaded
+    actor, block = Actor(threaded), Block("stack", scene.lock(), threaded)
+    await actor.run(*block.enter)
+    writer = replace(KINDS["write"], threaded=threaded).create(scene.new_client(), scene.name)
+    with pytest.raises(RuntimeError, match="release the read lock first") as raised:
+        await actor.run(writer.acquire)
+    assert "RLock" not in str(raised.value)
+    await actor.run(*block.end)
+    await actor.end()
+
+
+@for_each([subject for subject in CLASSES if subject.kind == "write"])
+async def test_a_writer_that_reads_through_a_second_client_is_told_to_use_the_first(scene):
+    threaded = scene.subject.threaded
+    actor, block = Actor(threaded), Block("stack", scene.lock(), threaded)
+    await actor.run(*block.enter)
+    reader = replace(KINDS["read"], threaded=threaded).create(scene.new_client(), scene.name)
+    with pytest.raises(RuntimeError, match="ReadWriteLock with the same client"):
+        await actor.run(reader.acquire)
+    await actor.run(*block.end)
+    await actor.end()

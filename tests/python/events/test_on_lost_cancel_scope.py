@@ -58,9 +58,7 @@ def test_the_outermost_of_several_lost_locks_raises(
         await check_sound()
 
     run(main, any_server)
-    texts = told(caplog)
-    assert len(texts) == depth - 1  # each loss is reported once, by the exception or by a warning
-    assert not any(f"{key}-0" in text for text in texts)
+    assert len(told(caplog)) == depth
 
 
 @pytest.mark.parametrize("which", ["inner", "outer"])

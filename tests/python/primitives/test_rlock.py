@@ -112,8 +112,6 @@ def test_the_error_for_a_self_deadlock_suggests_rlock(form, key):
             (form.RLock(client, key), form.Lock(client, key)),
             (form.RLock(client, key), form.RLock(form.client(), key)),
             (form.RLock(client, key), form.ReadWriteLock(client, key).read),
-            (form.ReadWriteLock(client, key).write, form.ReadWriteLock(form.client(), key).read),
-            (form.ReadWriteLock(client, key).read, form.ReadWriteLock(form.client(), key).write),
         ):
             async with form.block(outer):
                 with pytest.raises(RuntimeError, match="RLock"):
