@@ -10,8 +10,8 @@ from ._api import holding
 from ._api.aio_base import TASK_RUNNER, release_hold
 from ._api.handle import Handle
 from ._arguments import LockName
-from ._compat.frames import scope_of
 from ._holds.on_lost import BlockCanceller
+from ._holds.scope import scope_of
 
 if TYPE_CHECKING:
     from typing_extensions import Self

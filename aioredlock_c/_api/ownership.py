@@ -2,7 +2,7 @@
 
 An object has several acquisitions if it is a semaphore or reentrant. A `Lock` has several after a loss, until the
 former holder has finished. Every function takes the acquisitions oldest first. `callers` is the calling task or thread,
-followed by the tasks that have started it (`owners.task_lineage`). The examples apply to asyncio and to threads.
+followed by the tasks that have started it (`callers.task_lineage`). The examples apply to asyncio and to threads.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 
-from .._compat.frames import Carrier, Scope, current_stack, ends_from_elsewhere, generators_of, is_suspended
 from .._holds.base import CallerRef, has_ended
 from .._holds.key import KeyHold
+from .._holds.scope import Carrier, Scope, current_stack, ends_from_elsewhere, generators_of, is_suspended
 
 # How many acquisitions a Lock keeps that are probably never finished, such as those left to expire.
 MAX_LEFT_BEHIND = 32

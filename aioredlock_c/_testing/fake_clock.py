@@ -15,8 +15,8 @@ from time import sleep  # applications' tests replace time.sleep
 from .. import _core
 from .._compat.clock import lease_time
 from .._compat.event_loop import running_loop
-from .._session.renewal import NO_BARRIER, Lease, report_renewal
 from .._session.session import Session
+from .._session.watchdog_renewal import NO_BARRIER, Lease, report_renewal
 from .memory_store import MemoryStore, as_text
 
 BLOCKED_TIMEOUT = 0.5  # seconds of real time that the clock waits for a loop to catch up

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from support.looped import HOST, reset
 from support.proxy import reply_length
 
-from aioredlock_c._portal.thread import io_thread
+from aioredlock_c._io_thread.thread import io_thread
 from contract.holder import finished, in_thread
 
 

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from aioredlock_c._portal.thread import io_thread
+from aioredlock_c._io_thread.thread import io_thread
 from contract.holder import TIMEOUT, finished, in_thread, start_block
 from contract.scene import all_finished, concurrently, for_all_of, until, with_scenes
 from contract.stepping import on_both_loops

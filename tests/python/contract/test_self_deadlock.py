@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from aioredlock_c._holds import deadlock, key, owners
+from aioredlock_c._holds import callers, deadlock, key
 from aioredlock_c._primitives.read_write.holds import ReaderHold
 from contract.actors import (
     Actor,
@@ -117,7 +117,7 @@ async def test_the_collector_may_close_a_generator_just_before_the_check_for_a_d
 
 @for_each(THREADED_MUTEXES)
 async def test_a_thread_waits_for_the_block_of_a_former_thread_with_the_same_id(scene, monkeypatch):
-    monkeypatch.setattr(owners, "ThreadId", lambda _: 1)
+    monkeypatch.setattr(callers, "ThreadId", lambda _: 1)
     former, block = Actor(True), Block("stack", scene.lock(), True)
     await former.run(*block.enter)
     with pytest.raises(

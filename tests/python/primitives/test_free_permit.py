@@ -10,7 +10,7 @@ from support.proxied import proxy_before
 from support.waiting import eventually
 
 from aioredlock_c import stats
-from aioredlock_c._portal.call import Call
+from aioredlock_c._io_thread.call import Call
 from aioredlock_c.sync import Semaphore
 
 

@@ -10,8 +10,8 @@ from session.fresh_process import PATCHES, run_fresh
 from support.waiting import eventually
 
 from aioredlock_c._background import callbacks
+from aioredlock_c._io_thread.thread import on_io_thread, submit
 from aioredlock_c._log import log
-from aioredlock_c._portal.thread import on_io_thread, submit
 
 
 @pytest.mark.slow
@@ -48,7 +48,7 @@ assert finished.wait(20)
 @pytest.mark.slow
 def test_a_handler_of_asyncios_debug_log_may_take_a_lock(any_server, key):
     source = """
-from aioredlock_c._portal.thread import submit
+from aioredlock_c._io_thread.thread import submit
 
 def take_lock(record):
     with Lock(client, key + "-handler"):

@@ -68,7 +68,7 @@ def test_exit_is_silent_while_daemon_threads_work(any_server, key, monkeypatch):
     # At exit, CPython ends a daemon thread in the middle of a call, such as a write. The call's arguments then leak.
     monkeypatch.setenv("ASAN_OPTIONS", os.environ.get("ASAN_OPTIONS", "") + ":detect_leaks=0")
     source = """
-from aioredlock_c._portal.thread import on_exit
+from aioredlock_c._io_thread.thread import on_exit
 
 def work():
     while True:
@@ -125,7 +125,7 @@ os._exit(0)
 @pytest.mark.wall_clock
 def test_the_watchdog_covers_a_stalled_io_thread(any_server, key, library):
     source = """
-from aioredlock_c._portal.thread import submit
+from aioredlock_c._io_thread.thread import submit
 
 def stall():
     while lock.is_locked() and stats(client)["standby_renewals"] < 2:

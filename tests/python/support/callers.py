@@ -15,7 +15,7 @@ from pathlib import Path
 
 VARIABLE = "AIOREDLOCK_TEST_CALLERS"
 _NO_SOCKET = {"aioredlock_c._session.session": ("Session", "_share_socket")}
-_NO_ENGINE = {"aioredlock_c._portal.thread": ("IOThread", "admits_caller")}
+_NO_ENGINE = {"aioredlock_c._io_thread.thread": ("IOThread", "admits_caller")}
 MODES = {"socket": {}, "engine": _NO_SOCKET, "none": _NO_SOCKET | _NO_ENGINE}  # the methods to disable
 
 

@@ -15,24 +15,24 @@ from .._arguments import Seconds
 from .._clients.types import Client
 from .._compat import greenlets
 from .._compat.cpython import raised_by_signal_handler
-from .._compat.frames import Scope, scope_of
 from .._core import SignalGuard
 from .._holds.attempt import KeyAttempt
 from .._holds.base import Owner, ReleaseOutcome
+from .._holds.callers import Caller, begin_thread_acquire, calling_thread
 from .._holds.key import KeyHold
 from .._holds.on_lost import ThreadCallback
-from .._holds.owners import Caller, begin_thread_acquire, calling_thread
+from .._holds.scope import Scope, scope_of
+from .._io_thread.call import Call, await_roll_back
+from .._io_thread.exit import release_at_exit
+from .._io_thread.thread import io_thread, on_io_thread, submit
 from .._options import LockOptions, WaitPolicy
-from .._portal.call import Call, await_roll_back
-from .._portal.exit import release_at_exit
-from .._portal.thread import io_thread, on_io_thread, submit
 from .._queries.queries import can_send_sync, key_exists
 from .._session.protection import reject_user_token
 from ..exceptions import LockError, LockLostError
 from . import holding, redis_py_lock
 from .redis_py_lock import RELEASE_STEPS, Polling, RedisPyInterface
 from .sync_base import THREAD_RUNNER, query, release_hold, resolve, run_inline
-from .thread_holds import ThreadHolds, ThreadLocal, latest_hold, show
+from .sync_lock_holds import ThreadHolds, ThreadLocal, latest_hold, show
 
 if TYPE_CHECKING:
     from typing_extensions import Self

@@ -10,7 +10,6 @@ from typing import Literal, TypeAlias
 
 from .._compat import greenlets
 from .._compat.event_loop import require_loop, running_loop
-from .._compat.frames import Carrier, Scope, ThreadStack, current_stack, scope_of
 from .._compat.weak import WeakKeys, WeakValues
 from .._core import _acquirers, _fork_generation
 from .._log import log
@@ -18,6 +17,7 @@ from .._transport.detect import effective_pool
 from .base import BaseHold, CallerRef, Owner, ThreadId
 from .inner import InnerHold
 from .key import Mutex
+from .scope import Carrier, Scope, ThreadStack, current_stack, scope_of
 
 Mode: TypeAlias = Literal["exclusive", "read", "write"]
 _KeyId: TypeAlias = tuple[int, int, str, Mode]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from .._compat import greenlets, threads
 from .._core import Operation, _write_deferred
-from .._holds.operation import Taskless, drive
+from .._holds.taskless import Taskless, drive
 from ..exceptions import LockNotAcquiredError
 from .thread import io_thread, on_failure, serving_thread, submit
 

@@ -10,10 +10,10 @@ import threading
 from types import SimpleNamespace
 from typing import TypeAlias
 
-from .._compat.frames import Scope
 from .._holds.base import CallerRef
+from .._holds.callers import calling_thread
 from .._holds.key import KeyHold
-from .._holds.owners import calling_thread
+from .._holds.scope import Scope
 from . import ownership
 
 ThreadLocal: TypeAlias = threading.local | SimpleNamespace  # `lock.local`, which the application may replace

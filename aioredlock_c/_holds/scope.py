@@ -15,7 +15,7 @@ from contextlib import AsyncExitStack, ExitStack
 from types import FrameType
 from typing import TypeAlias
 
-from .introspection import CoroutineMethod
+from .._compat.introspection import CoroutineMethod
 
 # Equal for the entry and the exit of one block: the id() of a generator's frame, of an ExitStack or another context
 # manager, or else of the calling function's code. It is a `Carrier` if the block may end outside its caller.
