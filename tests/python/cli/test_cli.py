@@ -22,8 +22,9 @@ from typing import Any, NamedTuple
 import pytest
 import redis
 from conftest import Run
+from support import fixtures
 from support.clients import Client, client_of
-from support.clusters import Cluster, call, running_cluster
+from support.clusters import Cluster, call
 from support.scripted_server import CLOSE, ScriptedServer
 from support.servers import HOST, Server, free_port, running_server, start_server
 from support.waiting import aeventually, eventually
@@ -381,12 +382,7 @@ def test_behind_twemproxy(cli: Cli, private: Server, db: Any, tmp_path: Path) ->
             proxy.kill()
 
 
-@pytest.fixture(scope="module")
-def cluster(any_server: Server) -> Iterator[Cluster]:
-    with running_cluster(any_server.kind) as cluster:
-        for server in cluster.servers:  # no failover on a busy machine
-            call(server, "CONFIG SET", "cluster-node-timeout", 60_000)
-        yield cluster
+cluster = fixtures.cluster
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from conftest import Run
 from support.clients import Client, free, held_by_another, value_of
-from support.losing import check_sound, outlive, told
+from support.losing import assert_no_cancellation_pending, outlive, told
 from support.proxied import proxy_before, via
 from support.servers import Server
 from support.waiting import aeventually, iterations
@@ -55,7 +55,7 @@ def test_the_outermost_of_several_lost_locks_raises(
 
         with pytest.raises(LockLostError, match=f"{key}-0"):
             await enter(locks)
-        await check_sound()
+        await assert_no_cancellation_pending()
 
     run(main, any_server)
     assert len(told(caplog)) == depth
@@ -78,7 +78,7 @@ def test_the_loss_of_one_nested_lock_ends_both_blocks(
                 finally:
                     assert outer.is_locked() == (which == "inner")
                     assert not inner.is_locked()
-        await check_sound()
+        await assert_no_cancellation_pending()
         assert value_of(any_server, f"{key}-inner") is None
         assert value_of(any_server, f"{key}-outer") is None
 
@@ -99,7 +99,7 @@ def test_the_outer_lock_is_lost_while_the_inner_one_is_being_released(
                             proxy.hold_replies = True
                             held_by_another(any_server, outer.key)
                         raise AssertionError("the exit of the inner lock was cancelled")
-                await check_sound()
+                await assert_no_cancellation_pending()
                 proxy.hold_replies = False
                 free(any_server, outer.key)
                 await aeventually(lambda: value_of(any_server, inner.key) is None)
@@ -155,7 +155,7 @@ def test_a_block_without_the_lock_is_not_cancelled(run: Run, any_server: Server,
             assert lock is None
             await asyncio.sleep(2 * EX)
         free(any_server, key)
-        await check_sound()
+        await assert_no_cancellation_pending()
 
     run(main, any_server)
 
@@ -170,7 +170,7 @@ def test_aclose_does_not_cancel_the_block(
             await aclose(redis)
             await asyncio.sleep(2 * EX)
             assert not lock.is_locked()
-        await check_sound()
+        await assert_no_cancellation_pending()
 
     run(main, any_server)
     assert len(told(caplog)) == 1
@@ -224,7 +224,7 @@ def test_a_pending_cancellation_spares_the_next_block_of_the_object(
         async with lock:
             await iterations(5)
             lock.ensure_held()
-        await check_sound()
+        await assert_no_cancellation_pending()
 
     run(main, any_server)
 
@@ -262,7 +262,7 @@ def test_the_block_is_cancelled_whatever_it_awaits(
             async with lock:
                 outlive(lock)
                 await waiting()
-        await check_sound()
+        await assert_no_cancellation_pending()
 
     run(main, any_server)
 
@@ -277,7 +277,7 @@ def test_a_block_that_waits_for_another_lock_is_cancelled(run: Run, any_server: 
                 async with Redisson(redis, key=f"{key}-other", retry_count=None):
                     raise AssertionError("another holds it")
         free(any_server, f"{key}-other")
-        await check_sound()
+        await assert_no_cancellation_pending()
 
     run(main, any_server)
 
@@ -320,6 +320,6 @@ if sys.version_info >= (3, 12):
             task = asyncio.Task(body(), loop=asyncio.get_running_loop(), eager_start=True)
             with pytest.raises(LockLostError):
                 await task
-            await check_sound()
+            await assert_no_cancellation_pending()
 
         run(main, any_server)

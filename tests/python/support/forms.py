@@ -42,6 +42,15 @@ class Form:
         self.admin = redis.Redis(port=server.port)
         self._clients = []
 
+    def function(self, function):
+        """Return a function that this form of `locked` can decorate, and that calls `function`."""
+
+        @functools.wraps(function)
+        async def coroutine(*args, **kwargs):
+            return await done(function(*args, **kwargs))
+
+        return function if self.threaded else coroutine
+
     def client(self, **options):
         """Create a client that is disconnected at the end of `run`."""
         library = redis if self.threaded else redis.asyncio

@@ -41,7 +41,7 @@ def requests() -> int:
     return int(task.cancelling())
 
 
-async def check_sound(after_group: bool = False) -> None:
+async def assert_no_cancellation_pending(after_group: bool = False) -> None:
     """Check that no cancellation is pending for the current task.
 
     Args:

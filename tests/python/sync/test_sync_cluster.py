@@ -2,27 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 import redis
 import valkey
-from support.clusters import Cluster, call, running_cluster
+from support import fixtures
+from support.clusters import Cluster, call
 from support.protected import end_grace_period
-from support.servers import HOST, found_binaries
+from support.servers import HOST
 from support.waiting import eventually
 
 from aioredlock_c import LockLostError
 from aioredlock_c.__main__ import main as command
 from aioredlock_c.sync import Lock, protect_locks
 
-
-@pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
-    with running_cluster(next(iter(found_binaries()))) as cluster:
-        yield cluster
+cluster = fixtures.cluster
 
 
 @pytest.mark.parametrize("kind", [redis.RedisCluster, valkey.ValkeyCluster])
