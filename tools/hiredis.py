@@ -22,7 +22,7 @@ with tempfile.TemporaryDirectory(dir=ROOT) as scratch:
         sys.exit(
             "aioredlock_c was not built: pip could not download the sources of hiredis, which a clone needs once. "
             "Is there a network? Without one, install a wheel that was built elsewhere (pip wheel .), or install "
-            "hiredis (Debian: libhiredis-dev; Homebrew: hiredis) and set AIOREDLOCK_HIREDIS=system"
+            "hiredis 1.0 or later and set AIOREDLOCK_HIREDIS=system"
         )
     shutil.unpack_archive(next(Path(scratch).glob("*.tar.gz")), scratch)
     (vendor,) = Path(scratch).glob("*/vendor")
