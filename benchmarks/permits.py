@@ -92,20 +92,27 @@ class CountingProxy:
 
     async def serve(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
         from_server, to_server = await asyncio.open_connection(HOST, self.port)
-        answered = True
+        has_replied = True  # since the client's last write
 
-        async def forward(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
-            nonlocal answered
-            while data := await source.read(1 << 18):
-                if sink is to_server:
-                    self.commands += (b"\r\n" + data).count(b"\r\n*")
-                    self.round_trips += answered
-                answered = sink is to_client
-                sink.write(data)
-            sink.close()
+        async def forward_commands() -> None:
+            nonlocal has_replied
+            while data := await from_client.read(1 << 18):
+                self.commands += (b"\r\n" + data).count(b"\r\n*")  # each is an array that begins a line
+                if has_replied:
+                    self.round_trips += 1
+                has_replied = False
+                to_server.write(data)
+            to_server.close()
+
+        async def forward_replies() -> None:
+            nonlocal has_replied
+            while data := await from_server.read(1 << 18):
+                has_replied = True
+                to_client.write(data)
+            to_client.close()
 
         with contextlib.suppress(OSError, asyncio.CancelledError):
-            await asyncio.gather(forward(from_client, to_server), forward(from_server, to_client))
+            await asyncio.gather(forward_commands(), forward_replies())
 
 
 async def costs(kind: str, port: int, limit: int, seconds: float) -> dict[str, float]:

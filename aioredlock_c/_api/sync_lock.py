@@ -67,7 +67,7 @@ class GuardedLock(RedisPyInterface, SignalGuard):
 
     _arl_threaded = True
     _arl_progress = _LockProgress
-    _arl_holds: ThreadHolds
+    _arl_thread_holds: ThreadHolds
     _arl_on_lost: Callable[[Self, LockLostError], object] | None
     local: ThreadLocal
 
@@ -84,11 +84,11 @@ class GuardedLock(RedisPyInterface, SignalGuard):
     @property
     def _arl_hold(self) -> KeyHold:
         """The hold that the calling thread's methods act on. If there is none, a hold that was never acquired."""
-        hold = self._arl_holds.displaced(self.local) or latest_hold(self.local)
+        hold = self._arl_thread_holds.displaced(self.local) or latest_hold(self.local)
         return hold or KeyHold(self._arl_redis, self._arl_name, self._arl_name, self._arl_options, None)
 
     def _arl_token(self) -> bytes | None:
-        own = self._arl_holds.displaced(self.local)
+        own = self._arl_thread_holds.displaced(self.local)
         if own is None:
             return super()._arl_token()
         return own.value if own.open else None  # `local.token` is not that of the caller's hold
@@ -117,13 +117,13 @@ class GuardedLock(RedisPyInterface, SignalGuard):
         elif self._arl_replaces("acquire"):
             acquired = self._arl_call_replaced_acquire(progress, caller)
         else:
-            acquired = self._arl_take(progress, caller, self._arl_options.resolve_wait(), None, None)
+            acquired = self._arl_take_key(progress, caller, self._arl_options.resolve_wait(), None, None)
         if not acquired:
             raise holding.not_acquired_error(self._arl_redis, self._arl_name, self._arl_options)
         # An acquire with a user token has no hold. That token stays in `local`, as in redis-py.
         if (hold := progress.hold) is not None:
             hold.in_block, hold.scope = True, scope
-            self._arl_holds.add(self.local, hold)
+            self._arl_thread_holds.add(self.local, hold)
         return self
 
     def _arl_call_replaced_acquire(self, progress: _LockProgress, caller: Caller) -> bool:
@@ -143,15 +143,15 @@ class GuardedLock(RedisPyInterface, SignalGuard):
         caller = calling_thread()
         if _entering and (outer := _entering.get((caller.owner, id(self)))):
             outer.inner += (progress,)  # `_arl_enter` records the hold, or rolls it back
-            return self._arl_take(progress, caller, wait, token, sleep)
+            return self._arl_take_key(progress, caller, wait, token, sleep)
         scope = begin_thread_acquire(self, sys._getframe(1).f_back, caller)  # the caller of acquire()
-        acquired = self._arl_take(progress, caller, wait, token, sleep)
+        acquired = self._arl_take_key(progress, caller, wait, token, sleep)
         if progress.hold is not None:
             progress.hold.scope = scope
-            self._arl_holds.add(self.local, progress.hold)
+            self._arl_thread_holds.add(self.local, progress.hold)
         return acquired
 
-    def _arl_take(
+    def _arl_take_key(
         self,
         progress: _LockProgress,
         caller: Caller,
@@ -214,8 +214,8 @@ class GuardedLock(RedisPyInterface, SignalGuard):
         for inner in progress.inner:
             self._arl_recover_acquire(inner)
         if progress.hold is not None:
-            self._arl_holds.hide(self.local, progress.hold)
-            self._arl_holds.end_block(progress.hold)
+            self._arl_thread_holds.hide(self.local, progress.hold)
+            self._arl_thread_holds.end_block(progress.hold)
         if progress.call is not None:
             progress.call.roll_back(_abandon)
         if progress.attempt is not None:
@@ -242,7 +242,7 @@ class GuardedLock(RedisPyInterface, SignalGuard):
             # The caller has a user token, or none. The recovery gets an empty hold, so that it does not end this one.
             progress.hold = KeyHold(hold.redis, hold.name, hold.name, hold.options, None)
         elif not hold.open or not self._arl_replaces(*RELEASE_STEPS):
-            self._arl_holds.hide(self.local, hold)
+            self._arl_thread_holds.hide(self.local, hold)
             return release_hold(hold)
         run_inline(redis_py_lock.release_by_token(self, THREAD_RUNNER))
 
@@ -254,7 +254,7 @@ class GuardedLock(RedisPyInterface, SignalGuard):
             if on_io_thread():  # the garbage collector is closing a generator, and this thread cannot wait
                 self._arl_recover_release(progress)
             elif is_direct:
-                self._arl_holds.hide(self.local, hold)
+                self._arl_thread_holds.hide(self.local, hold)
                 release_hold(hold)
             elif self._arl_replaces("release"):
                 self.release()
@@ -282,16 +282,16 @@ class GuardedLock(RedisPyInterface, SignalGuard):
     def _arl_begin_exit(self, progress: _LockProgress, scope: Scope) -> KeyHold:
         """Return the hold that an exit ends: that of the matching block, or else the calling thread's."""
         caller = calling_thread().ref
-        block = self._arl_holds.ended_by_exit(self.local, scope, caller)
+        block = self._arl_thread_holds.ended_by_exit(self.local, scope, caller)
         hold = block or self._arl_hold
         progress.hold, progress.block = hold, block
         if block is not None:
-            self._arl_holds.begin_exit(self.local, block, caller)
+            self._arl_thread_holds.begin_exit(self.local, block, caller)
         return hold
 
     def _arl_end_exit(self, progress: _LockProgress) -> None:
         if progress.block is not None:
-            self._arl_holds.end_block(progress.block)
+            self._arl_thread_holds.end_block(progress.block)
 
     def _arl_recover_release(self, progress: _LockProgress) -> None:
         """Have the I/O thread end the hold of a `release()` that has raised."""
@@ -300,7 +300,7 @@ class GuardedLock(RedisPyInterface, SignalGuard):
             # The application's own steps may or may not have deleted the key. So the lease must not be handed to a
             # local waiter, and the token remains for another release().
             is_uncertain = self._arl_replaces(*RELEASE_STEPS)
-            self._arl_holds.hide(self.local, hold, keep_token=is_uncertain)
+            self._arl_thread_holds.hide(self.local, hold, keep_token=is_uncertain)
             submit(hold.detach if is_uncertain else hold.abandon)
 
     def _arl_recover_exit(self, progress: _LockProgress) -> None:
@@ -317,3 +317,9 @@ class GuardedLock(RedisPyInterface, SignalGuard):
 def _abandon(hold: KeyHold | None) -> None:
     if hold is not None:
         hold.abandon()
+
+
+if TYPE_CHECKING:
+    from .._core import _GuardedCalls
+
+    _checked: type[_GuardedCalls[_LockProgress]] = GuardedLock

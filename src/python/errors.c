@@ -63,8 +63,10 @@ void errors_keep(struct session *s, uint32_t request, PyObject *error)
 
 void errors_expire(struct session *s, arl_ns now)
 {
-    if (s->errors == NULL || PyDict_GET_SIZE(s->errors) == 0 ||
-        (s->needs_connection && now < s->errors_expire_at))
+    const bool has_errors = s->errors != NULL && PyDict_GET_SIZE(s->errors) > 0;
+    const bool is_last_chance = !s->needs_connection; /* an idle session gets no further input */
+
+    if (!has_errors || (now < s->errors_expire_at && !is_last_chance))
         return;
     s->errors_expire_at = now + PRUNE_INTERVAL;
     prune(s);

@@ -42,7 +42,8 @@ PyObject *future_take_callback(struct awaitable *a, PyObject **context)
 
     *context = a->context;
     a->callback = a->context = NULL;
-    if (a->place != NULL) {
+    const bool is_in_waiting_list = a->place != NULL;
+    if (is_in_waiting_list) {
         *a->place = a->later;
         if (a->later != NULL)
             a->later->place = a->place;
@@ -64,15 +65,27 @@ int future_schedule_callback(struct awaitable *a)
     return result;
 }
 
+static bool is_only_context(PyObject *kwnames)
+{
+    return PyTuple_GET_SIZE(kwnames) == 1 &&
+           PyUnicode_CompareWithASCIIString(PyTuple_GET_ITEM(kwnames, 0), "context") == 0;
+}
+
+/* A task's wakeup callback is one of its methods. Returns the task (borrowed), or NULL. */
+static PyObject *task_of(PyObject *callback)
+{
+    if (PyCFunction_Check(callback))
+        return PyCFunction_GET_SELF(callback);
+    return PyMethod_Check(callback) ? PyMethod_GET_SELF(callback) : NULL;
+}
+
 PyObject *future_add_done_callback(PyObject *self, PyObject *const *args, Py_ssize_t nargs, PyObject *kwnames)
 {
     GUARD;
     struct awaitable *a = AWAITABLE(self);
     PyObject *context = kwnames == NULL ? Py_None : args[nargs];
 
-    if (nargs != 1 || (kwnames != NULL &&
-                       (PyTuple_GET_SIZE(kwnames) != 1 ||
-                        PyUnicode_CompareWithASCIIString(PyTuple_GET_ITEM(kwnames, 0), "context") != 0))) {
+    if (nargs != 1 || (kwnames != NULL && !is_only_context(kwnames))) {
         PyErr_SetString(PyExc_TypeError, "add_done_callback(callback, *, context=None)");
         return NULL;
     }
@@ -86,9 +99,7 @@ PyObject *future_add_done_callback(PyObject *self, PyObject *const *args, Py_ssi
         return NULL;
     a->callback = Py_NewRef(args[0]);
     add_to_waiting(a);
-    Py_XSETREF(a->task, PyCFunction_Check(args[0]) ? Py_XNewRef(PyCFunction_GET_SELF(args[0]))
-                        : PyMethod_Check(args[0])  ? Py_NewRef(PyMethod_GET_SELF(args[0]))
-                                                   : NULL);
+    Py_XSETREF(a->task, Py_XNewRef(task_of(args[0])));
     if ((a->woken || a->cancelled) && future_schedule_callback(a) < 0)
         return NULL;
     Py_RETURN_NONE;

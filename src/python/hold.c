@@ -25,7 +25,7 @@ arl_ns hold_remaining(struct hold *hold)
     arl_ns now, left;
 
     dispatch_check_fork(hold->state);
-    if (!hold->open || hold->handle == NULL)
+    if (!hold_has_lease(hold))
         return 0;
     now = clock_now();
     left = arl_remaining(hold->session->engine, hold->handle, now);
@@ -47,7 +47,7 @@ int hold_set_owner(struct hold *hold, PyObject *owner)
     if (owner == Py_None)
         return 0;
     /* A task may end before its hold, and have the lock as its result. */
-    Py_XSETREF(hold->owner, PyLong_CheckExact(owner) ? Py_NewRef(owner) : PyWeakref_NewRef(owner, NULL));
+    Py_XSETREF(hold->owner, is_thread_id(owner) ? Py_NewRef(owner) : PyWeakref_NewRef(owner, NULL));
     return hold->owner == NULL ? -1 : 0;
 }
 
@@ -55,14 +55,14 @@ const void *hold_owner(const struct hold *hold)
 {
     PyObject *owner = hold->owner;
 
-    return owner == NULL || PyLong_CheckExact(owner) ? owner : compat_weakref_target(owner);
+    return owner == NULL || is_thread_id(owner) ? owner : compat_weakref_target(owner);
 }
 
 bool hold_shares_owner(const struct hold *hold, const struct hold *other)
 {
     if (hold_owner(hold) == NULL || hold_owner(other) == NULL)
         return false;
-    if (PyLong_CheckExact(hold->owner) && PyLong_CheckExact(other->owner))
+    if (is_thread_id(hold->owner) && is_thread_id(other->owner))
         return PyObject_RichCompareBool(hold->owner, other->owner, Py_EQ) == 1;
     return hold_owner(hold) == hold_owner(other);
 }
@@ -72,7 +72,7 @@ int hold_check_loop(struct hold *hold)
     PyObject *key;
 
     dispatch_check_fork(hold->state);
-    if (!hold->open || hold->handle == NULL || session_on_loop(hold->session))
+    if (!hold_has_lease(hold) || session_on_loop(hold->session))
         return 0;
     key = hold_key(hold);
     if (key != NULL)
@@ -107,8 +107,9 @@ PyObject *hold_encode_key(const struct hold *hold, const struct session *s,
 int hold_release_lapsed(struct hold *hold, bool later)
 {
     PyObject *loop = hold->lapsed_on, *result;
+    const bool has_lapsed_in_this_process = loop != NULL && hold->lapsed_forks == state_forks();
 
-    if (loop == NULL || hold->lapsed_forks != state_forks())
+    if (!has_lapsed_in_this_process)
         return 0;
     hold->lapsed_on = NULL;
     result = later ? PyObject_CallMethod((PyObject *)hold, "_on_lapsed_abandon", "O", loop)

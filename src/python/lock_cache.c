@@ -8,10 +8,12 @@
 
 #include <string.h>
 
-#define MAX_POSITIONAL 6 /* the seventh is `carry`, in one of the classes */
-#define MAX_PATTERN 32   /* pointers */
-#define MAX_CACHED 32    /* patterns */
-#define MAX_KEY 512      /* characters; above that __init__ counts the bytes */
+#define MAX_POSITIONAL 6       /* the seventh is `carry`, in one of the classes */
+#define MAX_PATTERN 32         /* pointers */
+#define PATTERN_PER_ARGUMENT 2 /* its name and its value */
+#define PATTERN_PER_CALL 5     /* the class, and what describes the client */
+#define MAX_CACHED 32          /* patterns */
+#define MAX_KEY 512            /* characters; above that __init__ counts the bytes */
 
 /* A call of the class. Its pattern is what the options depend on: types, names, and the other arguments. */
 struct constructor_call {
@@ -27,7 +29,7 @@ struct constructor_call {
 
 /* Returns the field for the argument with this position or name, or NULL unless it differs from lock to
  * lock. */
-static PyObject **find(struct constructor_call *call, Py_ssize_t position, PyObject *name)
+static PyObject **varying_field(struct constructor_call *call, Py_ssize_t position, PyObject *name)
 {
     if (name == NULL)
         return position == 0 ? &call->redis : position == 1 ? &call->key : NULL;
@@ -62,19 +64,21 @@ static bool read_call(struct constructor_call *call, struct module_state *state,
                       PyObject *const *args, Py_ssize_t positional, PyObject *keywords)
 {
     Py_ssize_t count = positional + (keywords == NULL ? 0 : PyTuple_GET_SIZE(keywords));
+    PyObject *blank = type; /* any object that can be neither a name nor a constant */
 
-    if (positional > MAX_POSITIONAL || 2 * count + 5 > MAX_PATTERN)
+    if (positional > MAX_POSITIONAL || PATTERN_PER_ARGUMENT * count + PATTERN_PER_CALL > MAX_PATTERN)
         return false;
     for (Py_ssize_t i = 0; i < count; i++) {
         PyObject *name = i < positional ? NULL : PyTuple_GET_ITEM(keywords, i - positional);
-        PyObject **place = find(call, i, name);
+        PyObject **place = varying_field(call, i, name);
+        const bool varies = place != NULL, is_given_twice = varies && *place != NULL;
 
-        if (place == NULL ? !is_constant(args[i]) : *place != NULL)
+        if (is_given_twice || (!varies && !is_constant(args[i])))
             return false;
-        if (place != NULL)
+        if (varies)
             *place = args[i];
-        call->pattern[call->length++] = name == NULL ? type : name;
-        call->pattern[call->length++] = place == NULL ? args[i] : type;
+        call->pattern[call->length++] = name == NULL ? blank : name;
+        call->pattern[call->length++] = varies ? blank : args[i];
     }
     if (call->redis == NULL)
         return false;
@@ -127,7 +131,7 @@ static int add_to_cache(struct module_state *state, const struct constructor_cal
     PyObject *pattern, *entry;
     int result;
 
-    if (lock->redis == NULL || lock->customized || state->test_double != NULL ||
+    if (!lock_is_initialized(lock) || lock->customized || state_uses_test_server(state) ||
         is_sentinel_pool(state, call->pool))
         return 0;
     pattern = PyTuple_New((Py_ssize_t)call->length);
@@ -206,21 +210,22 @@ static PyObject *construct_cached(PyObject *type, PyObject *const *args, size_t 
     struct module_state *state = state_of_type((PyTypeObject *)type);
     struct constructor_call call = {.redis = NULL};
     PyObject *entry, *lock = NULL;
-    bool readable;
+    bool is_cacheable;
 
     if (state == NULL || state_check(state) < 0)
         return NULL;
-    readable = init_is_plain(state, (PyTypeObject *)type) &&
-               read_call(&call, state, type, args, PyVectorcall_NARGS(nargsf), keywords);
+    is_cacheable = init_is_plain(state, (PyTypeObject *)type) &&
+                   read_call(&call, state, type, args, PyVectorcall_NARGS(nargsf), keywords);
     {
         GUARD;
-        entry = readable ? look_up(state, &call) : NULL;
+        entry = is_cacheable ? look_up(state, &call) : NULL;
         if (entry != NULL)
             lock = construct_from_cache(state, (PyTypeObject *)type, &call, entry);
     }
     if (lock == NULL && !PyErr_Occurred()) {
         lock = construct(type, args, nargsf, keywords);
-        if (lock != NULL && readable && entry == NULL && add_to_cache(state, &call, (struct lock *)lock) < 0)
+        if (lock != NULL && is_cacheable && entry == NULL &&
+            add_to_cache(state, &call, (struct lock *)lock) < 0)
             Py_CLEAR(lock);
     }
     Py_XDECREF(call.execute);

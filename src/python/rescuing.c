@@ -100,9 +100,9 @@ PyObject *rescuing_try(PyObject *Py_UNUSED(module), PyObject *args)
 
 void rescuing_end(struct session *s)
 {
-    if (s->rescue == NULL)
+    if (!session_is_covered_by_rescue(s))
         return;
-    s->rescued |= rescue_take_notice(s->rescue);
+    s->rescue_to_log |= rescue_take_notice(s->rescue);
     rescue_target_del(s->rescue);
     s->rescue = NULL;
     Py_CLEAR(s->rescue_setup);

@@ -18,9 +18,9 @@ void rescuing_end(struct session *session);
 /* Returns whether the thread has renewed a lease of the session since the previous call. */
 static inline bool rescuing_take_notice(struct session *s)
 {
-    const bool rescued = (s->rescue != NULL && rescue_take_notice(s->rescue)) || s->rescued;
+    const bool rescued = (s->rescue != NULL && rescue_take_notice(s->rescue)) || s->rescue_to_log;
 
-    s->rescued = false;
+    s->rescue_to_log = false;
     return rescued;
 }
 
