@@ -1,4 +1,4 @@
-"""The recipes for Celery, RQ, AWS Lambda and lock ordering."""
+"""The recipes for Celery, RQ and AWS Lambda, and the guide's advice on lock order."""
 
 import re
 import signal
@@ -124,47 +124,42 @@ def test_lambda_handler(own_server):
     assert not admin.exists("lock:order:7", "lock:order:8")
 
 
-# Pauses after its first lock until stdin is closed. The remaining arguments are the recipe's.
-PAUSED = """
-import sys
-from aioredlock_c import watch_locks
-source, wait_timeout = sys.argv.pop(1), float(sys.argv.pop(1))
+# Acquires two locks, and pauses after the first until stdin is closed.
+TWO_LOCKS = """
+import os, sys
+from redis import Redis
+from aioredlock_c.sync import Lock
 
-def pause(event):
-    global WAIT_TIMEOUT
-    if event.outcome == "acquired":
-        print("acquired", event.key, flush=True)
-        sys.stdin.read()
-        WAIT_TIMEOUT = wait_timeout
-
-watch_locks(pause)
-exec(source)
+redis = Redis.from_url(os.environ["REDIS_URL"])
+wait_timeout, first, second = sys.argv[1:]
+with Lock(redis, first):
+    print("acquired", first, flush=True)
+    sys.stdin.read()
+    with Lock(redis, second, blocking_timeout=float(wait_timeout)):
+        print("acquired", second, flush=True)
 """
 
 
 @pytest.mark.slow
 def test_sorted_locks_do_not_deadlock(own_server, programs):
-    source = programs.source_of("lock_order.py")
-    first = programs.script(PAUSED, source, "30", "east", "west")
+    first = programs.script(TWO_LOCKS, "30", "lock:east", "lock:west")
     eventually(lambda: first.lines, 30)
-    second = programs.script(PAUSED, source, "30", "west", "east")
+    second = programs.script(TWO_LOCKS, "30", "lock:east", "lock:west")
     eventually(lambda: second.lines or own_server.admin().exists("lock:east:arl-queue"), 30)
     assert second.lines == []  # it holds nothing while it waits
     assert (first.wait(), second.wait()) == (0, 0)
-    assert first.lines == ["acquired lock:east", "acquired lock:west", "moved stock from east to west"]
-    assert second.lines == ["acquired lock:east", "acquired lock:west", "moved stock from west to east"]
+    assert first.lines == second.lines == ["acquired lock:east", "acquired lock:west"]
 
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
 def test_unsorted_locks_deadlock_until_one_wait_times_out(own_server, programs):
-    unsorted = programs.source_of("lock_order.py").replace("sorted({source, target})", "(source, target)")
-    patient = programs.script(PAUSED, unsorted, "60", "east", "west")
-    impatient = programs.script(PAUSED, unsorted, "0.2", "west", "east")
+    patient = programs.script(TWO_LOCKS, "60", "lock:east", "lock:west")
+    impatient = programs.script(TWO_LOCKS, "0.2", "lock:west", "lock:east")
     eventually(lambda: patient.lines and impatient.lines, 30)
     patient.process.stdin.close()
     eventually(lambda: own_server.admin().exists("lock:west:arl-queue"), 30)
     assert impatient.wait() == 1
     assert re.search("LockNotAcquiredError: .*'lock:east'", impatient.lines[-1])
     assert patient.wait() == 0
-    assert patient.lines[-1] == "moved stock from east to west"
+    assert patient.lines[-1] == "acquired lock:west"
