@@ -1,4 +1,4 @@
-"""docs/reference/timeouts.md gives the timeouts and retry budgets that locks take from the installed clients."""
+"""docs/operations/outages.md gives the timeouts and retry budgets that locks take from the installed clients."""
 
 import asyncio
 import importlib
@@ -11,7 +11,7 @@ from aioredlock_c._queries import queries
 from aioredlock_c._queries.request import RETRY_TIMEOUT
 from aioredlock_c._transport.detect import pool_for, route_of
 
-PAGE = Page("docs/reference/timeouts.md")
+PAGE = Page("docs/operations/outages.md")
 HOST, PORT = "127.0.0.1", 1  # nothing connects
 URL = f"redis://{HOST}:{PORT}"
 MODULES = ["redis", "redis.asyncio", "valkey", "valkey.asyncio"]
@@ -35,7 +35,7 @@ def documented_budgets(name, major):
     for versions, *cells in PAGE.table("Library"):
         if {f"{name}-py", major} <= set(re.findall(r"[\w-]+", versions)):
             return [float(cell.removesuffix(" s")) for cell in cells]
-    raise AssertionError(f"docs/reference/timeouts.md has no row for {name}-py {major}")
+    raise AssertionError(f"docs/operations/outages.md has no row for {name}-py {major}")
 
 
 @pytest.mark.parametrize("module_name", MODULES)
