@@ -1,8 +1,7 @@
-"""The recipes of docs/operations/administration.md, and the clients that `Holders` accepts."""
+"""The recipes of docs/reference/command-line.md, and the clients that `Holders` accepts."""
 
 import asyncio
 import contextlib
-import math
 import types
 import uuid
 
@@ -119,22 +118,11 @@ def test_permits_in_use(run, any_server, key, limit):
     run(main, any_server)
 
 
-def test_seconds_left(run, any_server, key):
-    async def main(client):
-        assert await recipe.seconds_left(client, key) is None
-        async with Lock(client, key, timeout=LEASE):
-            assert LEASE - 100 < await recipe.seconds_left(client, key) < LEASE + 1
-        async with client.lock(key):
-            assert await recipe.seconds_left(client, key) == math.inf
-
-    run(main, any_server)
-
-
-def test_seconds_left_does_not_see_readers_and_permits(run, any_server, key):
+def test_only_holders_has_the_ttl_of_readers_and_permits(run, any_server, key):
     async def main(client):
         for lock in ReadWriteLock(client, key, lease=LEASE).read, Semaphore(client, key, 2, lease=LEASE):
             async with lock:
-                assert await recipe.seconds_left(client, key) is None
+                assert await client.pttl(key) == -2
                 assert [held.left > 1000 async for held in Holders(client).of(key)] == [True]
 
     run(main, any_server)
@@ -149,7 +137,7 @@ def test_the_recipes_on_a_cluster(cluster):
             semaphore = Semaphore(client, "lock:api", 5, lease=LEASE)
             permits = [await semaphore.acquire() for _ in range(4)]
             assert await recipe.permits_in_use(client, "lock:api", 5) == 4
-            assert await recipe.seconds_left(client, permits[0].name) > 0
+            assert await client.pttl(permits[0].name) > 0
             assert await recipe.force_release(f"redis://{HOST}:{port}", "lock:api") == 4
             assert await recipe.permits_in_use(client, "lock:api", 5) == 0
 
