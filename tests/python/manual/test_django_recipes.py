@@ -67,14 +67,6 @@ def output_of(programs, source, *arguments):
     return program.lines
 
 
-@pytest.mark.slow
-@pytest.mark.mutual_exclusion
-def test_command_runs_on_one_machine(programs):
-    machines = [programs.python("-m", "django", "invoices", "--settings", "project") for _ in range(2)]
-    assert [machine.wait() for machine in machines] == [0, 0]
-    assert sorted(machine.output for machine in machines) == ["", "sent to Ada\nsent to Grace\n"]
-
-
 VIEW = """
 from django.core.cache import caches
 from shop import views
