@@ -17,6 +17,7 @@ from sphinx.util.inspect import stringify_signature
 
 DOCS = Path(__file__).resolve().parent
 CHANGELOG = DOCS.parent / "CHANGELOG.md"
+README = DOCS.parent / "README.md"
 
 # The extension of an editable build lies in the clone; an installed package is found without this line.
 sys.path.insert(0, str(DOCS.parent))
@@ -82,6 +83,13 @@ def toctrees(index: str) -> str:
     )
 
 
+def with_example(index: str) -> str:
+    """Insert the first Python example of the project's README below the title and the first paragraph."""
+    example = re.findall(r"^```python\n.*?^```$", README.read_text(encoding="utf-8"), re.M | re.S)[0]
+    title, introduction, rest = index.split("\n\n", 2)
+    return "\n\n".join([title, introduction, example, rest])
+
+
 def convert_links(text: str, folder: Path) -> str:
     """Convert the links that are relative to `folder`. Those that leave the manual become downloads or plain text."""
 
@@ -105,7 +113,8 @@ def convert_links(text: str, folder: Path) -> str:
 def prepare_page(app: Sphinx, page: str, source: list[str]) -> None:
     path, text = Path(app.env.doc2path(page)), source[0]
     if page == "README":
-        text += toctrees(text)
+        app.env.note_dependency(str(README))
+        text = with_example(text) + toctrees(text)
     elif page == "changelog":
         app.env.note_dependency(str(CHANGELOG))
         path, text = CHANGELOG, CHANGELOG.read_text(encoding="utf-8")
