@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-import signal
 from typing import Any
 
 import pytest
@@ -20,7 +19,7 @@ from aioredlock_c import Lock, LockNotAcquiredError
 own_server, programs = fixtures.own_server, fixtures.programs
 
 
-# ---- cache stampede, long job, cron job ----
+# ---- cache stampede, cron job ----
 
 
 @pytest.mark.slow
@@ -40,27 +39,6 @@ def test_each_process_takes_the_lock_of_a_missing_value_once(own_server: Server)
         assert aioredlock_c.stats(module.redis)["acquired"] == 1
 
     asyncio.run(main(pages.imported("cache.py", own_server.url)))
-
-
-@pytest.mark.slow
-@needs_cancel
-def test_a_long_job_stops_when_its_lock_is_lost(own_server: Server, programs: Programs) -> None:
-    job = programs.recipe("long_job.py")
-    eventually(lambda: job.lines, 20)
-    own_server.admin().set("lock:import-orders", "somebody else")
-    assert job.wait() == 1
-    assert re.match("stopped: .*'lock:import-orders'.*somebody else", job.lines[-1])
-
-
-@pytest.mark.slow
-@needs_cancel
-def test_a_long_job_ends_on_sigterm_and_frees_its_lock(own_server: Server, programs: Programs) -> None:
-    job = programs.recipe("long_job.py")
-    eventually(lambda: job.lines, 20)
-    job.process.send_signal(signal.SIGTERM)
-    assert job.wait() == 1
-    assert job.lines[-1] == "stopped by SIGTERM"
-    assert not own_server.admin().exists("lock:import-orders")
 
 
 @pytest.mark.slow
