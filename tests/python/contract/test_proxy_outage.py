@@ -14,7 +14,7 @@ from contract.scene import for_all_at_once, until
 
 pytestmark = pytest.mark.slow
 each_reply = pytest.mark.parametrize(
-    "reply", ["upstream failure", "no upstream host", "ERR Connection refused"]
+    "reply", ["upstream failure", "no upstream host", "ERR Connection refused", "ERR unknown"]
 )
 
 
