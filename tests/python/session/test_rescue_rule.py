@@ -8,7 +8,7 @@ import time
 
 import pytest
 import redis.asyncio
-from support import fixtures
+from support import fixtures, gil
 from support.exclusion import assert_exclusive
 from support.forms import Form, done, in_form
 from support.gil import keep_gil, needs_gil
@@ -19,11 +19,12 @@ from support.servers import HOST, running_server, start_server
 from support.waiting import aeventually, eventually
 
 from aioredlock_c import LockLostError, aclose, stats
+from aioredlock_c._clients import connections
 from aioredlock_c._transport.direct import DirectRoute
 from aioredlock_c._transport.sentinel import SentinelRoute
 
 pytestmark = [needs_gil, pytest.mark.slow, pytest.mark.wall_clock]
-own_server = fixtures.own_server
+own_server, tls_server = fixtures.own_server, gil.tls_server
 NAME, OTHER_HOST = "primary.test", "127.0.0.2"
 
 
@@ -33,16 +34,20 @@ def form(request, own_server):
 
 
 class Resolver:
-    """Answers for NAME with `hosts`, or not at all while that is None."""
+    """Answers for `name` with `hosts`, or not at all while that is None."""
+
+    name = NAME
 
     def __init__(self):
         self.hosts, self.closed, self._real = [HOST], threading.Event(), socket.getaddrinfo
 
     def getaddrinfo(self, host, *arguments, **options):
-        if host != NAME:
+        if host != self.name:
             return self._real(host, *arguments, **options)
         if self.hosts is None:
             self.closed.wait()
+        if self.hosts == "try again":
+            raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
         if not self.hosts:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
         return [info for each in self.hosts for info in self._real(each, *arguments, **options)]
@@ -63,8 +68,8 @@ def silent_host(own_server):
         yield
 
 
-def disconnect(server):
-    server.admin().client_kill_filter(user="default", skipme=True)
+def disconnect(server, user="default"):
+    server.admin().client_kill_filter(user=user, skipme=True)
 
 
 def fail_handshakes(monkeypatch, error=redis.TimeoutError):
@@ -103,6 +108,26 @@ async def test_an_address_that_has_moved(form, own_server, resolver, silent_host
     await aeventually(lambda: not lock.is_locked(), 3 * LEASE)
     assert "no longer led" in await loss_of(lock)
     assert_exclusive(stats(client)["standby_renewals"] == 0)
+
+
+@pytest.mark.parametrize("hosts", [[OTHER_HOST], [OTHER_HOST, HOST]], ids=["moved", "gained an address"])
+@in_form
+async def test_a_library_that_needs_the_name_for_tls(form, tls_server, resolver, monkeypatch, hosts):
+    """redis-py 5.0 and aioredis lack the methods through which we pass the name, and so resolve it themselves."""
+    hidden = {"_wrap_socket_with_ssl", "_connection_arguments"}
+    monkeypatch.setattr(
+        connections, "hasattr", lambda of, name: name not in hidden and hasattr(of, name), False
+    )
+    resolver.name = "localhost"
+    lock = await hold(form, client := (redis if form.threaded else redis.asyncio).from_url(tls_server.url))
+    resolver.hosts = hosts
+    fail_handshakes(monkeypatch)
+    disconnect(tls_server.server, "app")
+    await aeventually(lambda: not lock.is_locked() or stats(client)["standby_renewals"] >= 3)
+    assert_exclusive(lock.is_locked() == (HOST in hosts))
+    monkeypatch.undo()
+    with contextlib.suppress(LockLostError):
+        await done(lock.release())
 
 
 def test_an_address_that_moves_while_the_loop_is_blocked(own_server, resolver, silent_host):
@@ -181,10 +206,11 @@ async def assert_ends_after_the_limit(lock, server, limit):
     assert "lookup" in await loss_of(lock)
 
 
+@pytest.mark.parametrize("silence", [None, "try again"])
 @in_form
-async def test_a_silent_resolver_counts_as_one_stall(form, own_server, resolver):
+async def test_a_silent_resolver_counts_as_one_stall(form, own_server, resolver, silence):
     lock = await hold(form, form.client(host=NAME), stall_limit=2 * LEASE)
-    resolver.hosts = None
+    resolver.hosts = silence
     await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
 
 
@@ -211,10 +237,27 @@ async def test_silent_sentinels_count_as_one_stall(form, own_server, socket_time
 
 
 @in_form
-async def test_slow_lookups_do_not_count_while_the_subscribed_sentinel_replies(form, own_server, monkeypatch):
+async def test_sentinels_that_have_stopped_count_as_one_stall(form, own_server):
+    with sentinel_of(own_server) as sentinel:
+        library = redis if form.threaded else redis.asyncio
+        client = library.Sentinel([(HOST, sentinel.port)]).master_for("main")
+        lock = await hold(form, client, stall_limit=2 * LEASE)
+    await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
+
+
+@pytest.mark.parametrize("primary", ["address", "name", "name with a silent resolver"])
+@in_form
+async def test_slow_lookups_do_not_count_while_the_subscribed_sentinel_replies(
+    form, own_server, resolver, monkeypatch, primary
+):
     async def time_out(*_):
         raise redis.TimeoutError
 
+    async def report_name(*_):
+        return NAME, own_server.port
+
+    if primary != "address":
+        monkeypatch.setattr(SentinelRoute, "_query_primary", report_name)
     with sentinel_of(own_server) as sentinel:
         client = (
             (redis if form.threaded else redis.asyncio).Sentinel([(HOST, sentinel.port)]).master_for("main")
@@ -226,6 +269,9 @@ async def test_slow_lookups_do_not_count_while_the_subscribed_sentinel_replies(f
             )
         )
         monkeypatch.setattr(SentinelRoute, "_query_primary", time_out)
+        if primary == "name with a silent resolver":
+            resolver.hosts = None
+            return await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
         disconnect(own_server)
         await aeventually(lambda: stats(client)["standby_renewals"] >= 7)
         monkeypatch.undo()
