@@ -116,11 +116,14 @@ def _ping_loop(session: CoreSession) -> asyncio.Event:
     pinged_at = clock.monotonic()
     blocked_since = pinged_at - session._inactive_for()
     message = _IO_THREAD_STALLED if isinstance(session.loop, BackgroundLoop) else _LOOP_BLOCKED
+    was_connecting, renewals = session._connecting, session._counts()["standby_renewals"]
 
     def respond() -> None:
         now = clock.monotonic()
         try:
-            if now - pinged_at > BLOCKED_THRESHOLD:
+            # Leases are overdue in every outage, when a short delay on a busy machine is not their cause.
+            is_outage = was_connecting and session._counts()["standby_renewals"] == renewals
+            if now - pinged_at > BLOCKED_THRESHOLD and not is_outage:
                 log.warning(message, now - blocked_since)
         finally:
             with contextlib.suppress(RuntimeError):  # the watchdog thread has ended

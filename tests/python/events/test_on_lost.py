@@ -440,11 +440,9 @@ def test_a_cycle_through_the_callback_is_collected(run: Run, any_server: Server,
 
 
 ENDING = """
-import asyncio, logging, sys, time
+import asyncio, sys, time
 import redis.asyncio
 from aioredlock_c import Redisson
-
-logging.getLogger("aioredlock_c").addFilter(lambda record: "was lost" not in record.getMessage())
 
 async def on_lost(lock, error):
     await asyncio.sleep(3600)
@@ -468,4 +466,4 @@ asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
 def test_a_program_that_exits_with_pending_callbacks_prints_only_the_losses(
     any_server: Server, key: str, iterations_left: int
 ) -> None:
-    assert run_clean(ENDING, any_server.port, key, iterations_left) == ""
+    assert run_clean(ENDING, any_server.port, key, iterations_left, allows_losses=True) == ""

@@ -115,7 +115,7 @@ def check_example(block, server, folder):
     program = block.code if block.file else program_of(block.code)
     pages.write_files(folder, server.url)
     (folder / "example.py").write_text(pages.redirected(program, server.url), encoding="utf-8")
-    printed = run_clean(RUN_IN_FOLDER, folder)
+    printed = run_clean(RUN_IN_FOLDER, folder, allows_losses="LockLostError" in block.code)
     if block.output:
         shown = ".*".join(map(re.escape, block.output.rstrip("\n").split("...")))
         assert re.fullmatch(shown + "\n?", printed, re.DOTALL), f"shown:\n{block.output}\nprinted:\n{printed}"

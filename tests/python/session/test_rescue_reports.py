@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import re
+import time
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from support.waiting import aeventually
 
 from aioredlock_c import LockLostError, RLock, protect_locks, sync
 from aioredlock_c._session.rescue import EXPLANATIONS, Failure
+from aioredlock_c._transport.direct import DirectRoute
 
 pytestmark = [needs_gil, pytest.mark.slow, pytest.mark.wall_clock]
 own_server, tls_server = fixtures.own_server, gil.tls_server
@@ -149,3 +151,34 @@ def test_calls_that_keep_the_gil_are_blamed(own_server, caplog, calls):
 
     asyncio.run(main())
     assert all("GIL" in each for each in rescue_warnings(caplog))
+
+
+def test_an_outage_is_not_reported_as_a_blocked_loop(own_server, caplog):
+    async def main():
+        async with connected(own_server.url) as client:
+            lock = await held(client)
+            own_server.stop()
+            await aeventually(lambda: lock.remaining() < LEASE / 2 + 0.1)
+            while lock.is_locked():
+                time.sleep(0.15)
+                await asyncio.sleep(0.01)
+
+    asyncio.run(main())
+    assert "was lost" in caplog.text and "watchdog thread renewed" not in caplog.text
+
+
+def test_a_rescue_without_a_lock_connection_blames_nothing(own_server, monkeypatch, caplog):
+    async def time_out(*_):
+        raise redis.TimeoutError
+
+    async def main():
+        async with connected(own_server.url) as client:
+            lock = await held(client)
+            monkeypatch.setattr(DirectRoute, "after_handshake", time_out)
+            own_server.admin().client_kill_filter(user="default", skipme=True)
+            await aeventually(lambda: "the lock connection was down" in caplog.text)
+            monkeypatch.undo()
+            await lock.release()
+
+    asyncio.run(main())
+    assert "too slow" not in caplog.text

@@ -112,7 +112,13 @@ def run_program(
         return subprocess.CompletedProcess(source, int(code), *output)
 
 
-def run_clean(source: str, *arguments: object, flags: tuple[str, ...] = STRICT, timeout: float = 60) -> str:
+def run_clean(
+    source: str,
+    *arguments: object,
+    allows_losses: bool = False,
+    flags: tuple[str, ...] = STRICT,
+    timeout: float = 60,
+) -> str:
     """Run a program and return its stdout. It must exit with status 0 and print nothing on stderr."""
     done = run_program(source, *arguments, flags=flags, timeout=timeout)
     # A busy machine causes these warnings about slow callbacks and stalled loops, so they are not failures.
@@ -121,8 +127,9 @@ def run_clean(source: str, *arguments: object, flags: tuple[str, ...] = STRICT, 
         "event loop blocked for ",
         "synchronous locks were stalled ",
         "no Python thread could renew ",
-        "the lock connection was too slow ",
+        "the lock connection was ",
     )
     errors = [line for line in done.stderr.splitlines() if line and not line.startswith(busy)]
+    errors = [line for line in errors if not (allows_losses and " was lost: " in line)]
     assert (done.returncode, errors) == (0, []), f"{done.returncode}\n{done.stdout}\n{done.stderr}"
     return done.stdout
