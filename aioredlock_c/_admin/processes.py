@@ -20,9 +20,8 @@ TOKEN = re.compile(
 STAMP_UNIT = 16
 STAMP_PERIOD = STAMP_UNIT << 24
 MAX_CLOCK_LEAD = 2 * 3600
-MAX_PLAUSIBLE_AGE = (
-    30 * 24 * 3600
-)  # early builds of 0.1 have random digits there, 1% of which pass this limit
+# Early builds of 0.1 have random digits there, 1% of which pass this limit.
+MAX_PLAUSIBLE_AGE = 30 * 24 * 3600
 
 
 class Waiter(NamedTuple):

@@ -13,9 +13,7 @@ from .._admin.errors import CommandError
 from .._clients.errors import chain, failed_to_connect, is_permanent, names_of
 
 DEFAULT_PORT = 6379
-PLAIN_PING_TIMEOUT = (
-    1.0  # seconds that the test for a port without TLS may add to a failed connection attempt
-)
+PLAIN_PING_TIMEOUT = 1.0  # seconds that the test for a port without TLS may add to a failed attempt
 # Any other error is no evidence: some servers use one to tell a client without TLS that the port requires it.
 _PLAIN_REPLIES = (b"+PONG", b"-NOAUTH", b"-NOPERM", b"-DENIED", b"-LOADING", b"-BUSY", b"-MASTERDOWN")
 

@@ -77,7 +77,7 @@ def _in_range(parse: Callable[[str], float], low: float, high: float) -> Callabl
         if parse is int:
             raise argparse.ArgumentTypeError(f"expected an integer {limits}")
         raise argparse.ArgumentTypeError(
-            f"expected a duration {limits} seconds, such as 90, 1.5, 500ms, 30s, 5m, 1h30m or 1d"
+            f"expected a duration {limits} seconds, such as 90, 1.5, 1500ms, 30s, 5m, 1h30m or 1d"
         )
 
     return convert

@@ -38,6 +38,7 @@ CAUSES = {
         " \u201credis://{}host\u201d",
         '\\"redis+sentinel://{}host/main\\"',
         'redis://{}host:6379"',
+        'redis://{}host/0"',
     ],
     "brackets": [
         "redis://{}::1",
@@ -121,3 +122,14 @@ def test_run_warns_of_whitespace_and_keeps_it(runs):
     status, out, err = runs.spawn([*running.RUN, f"{runs.key}\r", "--", *command]).result()
     assert (status, out) == (0, f"{runs.key}\r")
     assert err.startswith("aioredlock-c: warning: ") and err.count("\n") == 1 and "\r" not in err
+
+
+def test_the_warning_about_whitespace_shows_no_url(invoke, any_server):
+    _, out, err = invoke("who", '"redis://:hunter2@host"\r', "--url", any_server.url)
+    assert "hunter2" not in out + err
+
+
+def test_a_listing_without_stdout_keeps_its_status(invoke, any_server, key, monkeypatch):
+    with sync.Lock(any_server.admin(), key), monkeypatch.context() as patch:
+        patch.setattr("sys.stdout", None)  # as after `>&-`
+        assert invoke("who", "--match", key, "--url", any_server.url)[0] == 0
