@@ -59,7 +59,7 @@ void arl_barrier_sent(struct arl_engine *engine, struct arl_request *request, ar
                                     .ttl = arl_engine_replica_timeout(engine),
                                     .sent_at = now};
     } else {
-        if (arl_kinds[request->verb].class != ARL_CLASS_RELEASE)
+        if (!arl_verb_is_release(request->verb))
             barrier->stage = ARL_BARRIER_NEEDED;
         arl_command_sent(engine, request, now, out);
     }
@@ -71,20 +71,17 @@ void arl_barrier_sent(struct arl_engine *engine, struct arl_request *request, ar
 /* Returns whether the reply says that K is ours. */
 static bool is_positive(enum arl_verb verb, int64_t value)
 {
-    return verb == ARL_JOIN || verb == ARL_STAY ? value == ARL_QUEUE_OURS : value >= ARL_KEY_OURS;
-}
-
-static bool serves_waiters(const struct arl_token *token)
-{
-    return token->state != ARL_TOKEN_HELD && token->state != ARL_TOKEN_RETIRED;
+    return arl_verb_queues(verb) ? value == ARL_QUEUE_OURS : value >= ARL_KEY_OURS;
 }
 
 bool arl_barrier_intercept(struct arl_engine *engine, struct arl_request *request, int64_t value, arl_ns now)
 {
-    if (arl_kinds[request->verb].class == ARL_CLASS_RELEASE)
+    if (arl_verb_is_release(request->verb))
         return false;
     struct arl_token *token = ARL_OF(request, struct arl_token, main);
-    if (!is_positive((enum arl_verb)request->verb, value) && (request->redirected || !serves_waiters(token)))
+    bool positive = is_positive((enum arl_verb)request->verb, value);
+    bool may_mean_busy = !positive && arl_token_serves_waiters(token) && !request->redirected;
+    if (!positive && !may_mean_busy)
         return false;
     if (request->redirected) { /* rule P5: the barrier does not cover another server */
         const struct arl_verdict verdict = {.rejection = ARL_REDIRECTED, .request = request->number};
@@ -183,7 +180,7 @@ static void settle_batch(struct arl_engine *engine, enum arl_outcome outcome, in
         struct arl_token *token = ARL_OF(request, struct arl_token, main);
         bool positive = is_positive((enum arl_verb)request->verb, token->deferred_reply);
         has_written |= positive;
-        if (serves_waiters(token))
+        if (arl_token_serves_waiters(token))
             confirm_taken(barrier, token->queue, &verdict);
         if (!positive || reply_counts(engine, token, valid_from)) {
             barrier->verdict.accepted |= positive && token->state != ARL_TOKEN_RETIRED;

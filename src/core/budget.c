@@ -15,7 +15,7 @@ void arl_budget_init(struct arl_budget *budget, arl_ns now)
 
 arl_ns arl_budget_ready_at(const struct arl_budget *budget)
 {
-    return budget->earned > 0 ? 0 : budget->next_at;
+    return budget->earned > 0 ? ARL_AT_ONCE : budget->next_at;
 }
 
 void arl_budget_spend(struct arl_budget *budget, arl_ns now)

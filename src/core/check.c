@@ -51,7 +51,7 @@ static void check_queue(const struct arl_engine *engine, const struct arl_waitq 
     if (queue->holder != NULL)
         check_holder(queue);
     else
-        assert(token == NULL || (token->state < ARL_TOKEN_HELD && !arl_link_alone(&queue->waiters)));
+        assert(token == NULL || (arl_token_serves_waiters(token) && !arl_link_alone(&queue->waiters)));
     assert(token == NULL || (token->queue == queue && token->release.state == ARL_IDLE));
     assert(token == NULL || engine->connected || token->state == ARL_TOKEN_HELD);
     check_retired(engine, queue, count);
@@ -87,7 +87,7 @@ void arl_check(const struct arl_engine *engine)
     ARL_EACH (const struct arl_request, request, &engine->outbox.unanswered)
         in_flight += request->weight;
     assert(in_flight == engine->outbox.window.in_flight);
-    assert(engine->connected || arl_outbox_oldest(&engine->outbox) == NULL);
+    assert(engine->connected || !arl_engine_awaits_reply(engine));
 }
 
 #endif

@@ -75,7 +75,7 @@ void arl_submissions_resume(struct arl_engine *engine, arl_ns now)
 void arl_submissions_fail(struct arl_engine *engine, const struct arl_failure *failure)
 {
     ARL_EACH (struct arl_submission, submission, &engine->submissions) {
-        if (submission->since <= failure->since && submission->request.state != ARL_UNANSWERED)
+        if (arl_failure_affects(failure, submission->since) && submission->request.state != ARL_UNANSWERED)
             end(engine, submission, failure->cause);
     }
 }

@@ -78,17 +78,17 @@ void arl_timers_set(struct arl_timers *timers, struct arl_timer *timer, arl_ns a
         arl_timers_unset(timers, timer);
         return;
     }
-    if (timer->place != 0 && timer->at == at)
+    if (arl_timer_is_set(timer) && timer->at == at)
         return;
     timer->at = at;
-    if (timer->place == 0)
+    if (!arl_timer_is_set(timer))
         place(timers, timers->count++, timer);
     sift_down(timers, sift_up(timers, timer->place - 1));
 }
 
 void arl_timers_unset(struct arl_timers *timers, struct arl_timer *timer)
 {
-    if (timer->place == 0)
+    if (!arl_timer_is_set(timer))
         return;
     uint32_t index = timer->place - 1;
     timer->place = 0;

@@ -18,6 +18,11 @@ struct arl_timers {
     uint32_t reserved;       /* reserved entries */
 };
 
+static inline bool arl_timer_is_set(const struct arl_timer *timer)
+{
+    return timer->place != 0;
+}
+
 /* Reserves capacity for one more node. Returns 0 or ARL_ENOMEM. */
 int arl_timers_reserve(struct arl_timers *timers, const struct arl_settings *settings);
 
