@@ -29,7 +29,7 @@ struct arl_request *arl_barrier_next(struct arl_engine *engine, struct arl_reque
     struct arl_barrier *barrier = &engine->barrier;
     switch (barrier->stage) {
     case ARL_BARRIER_NEEDED:
-        if (next != NULL)
+        if (next != NULL) /* the batch continues */
             return next;
         return barrier->replicas > 0 ? &barrier->wait : &barrier->term;
     case ARL_BARRIER_TERM_DUE:
@@ -93,24 +93,37 @@ bool arl_barrier_intercept(struct arl_engine *engine, struct arl_request *reques
     return true;
 }
 
+/* A server reports a term only while it is the primary and enough of its replicas respond. */
+static bool reports_term(const struct arl_barrier_replies *replies)
+{
+    return replies->term_ms > ARL_TERM_NONE;
+}
+
 arl_ns arl_barrier_valid_from(const struct arl_engine *engine, const struct arl_barrier_replies *replies,
                               arl_ns now)
 {
-    if (replies->acknowledged < engine->barrier.replicas || replies->term_ms <= ARL_TERM_NONE) /* rule P1 */
+    /* Rule P1: a reply counts only if enough replicas have acknowledged it, and only within a term. */
+    bool replicated = replies->acknowledged >= engine->barrier.replicas;
+    if (!replicated || !reports_term(replies))
         return ARL_NEVER;
     return now - arl_ns_min(replies->term_ms, MAX_TERM_MS) * SERVER_MS;
 }
 
-/* Returns whether the token's positive reply counts. */
+/* Returns whether the token's positive reply counts. `valid_from` (ns) is the start of the server's term, or
+ * ARL_NEVER if the barrier confirms nothing. */
 static bool reply_counts(const struct arl_engine *engine, const struct arl_token *token, arl_ns valid_from)
 {
     arl_ns sent_at = token->main.sent_at;
     if (token->state == ARL_TOKEN_RETIRED) /* nothing depends on it */
         return true;
-    /* Rule P1. After a gap in the lease, stale data could show the token although another holder came between. */
-    if (token->state == ARL_TOKEN_HELD)
+    /* Rule P1: a renewal must have been written within the term, and while its lease was valid. After a gap in
+     * the lease, stale data could show the token although another holder came between. */
+    bool is_renewal = token->state == ARL_TOKEN_HELD;
+    if (is_renewal)
         return sent_at >= valid_from && sent_at < token->queue->lease.valid_until;
-    return sent_at >= arl_ns_add(valid_from, engine->barrier.grace); /* rule P2 */
+    /* Rule P2: a command that begins a hold must have been written after the grace period. */
+    arl_ns grace_ends_at = arl_ns_add(valid_from, engine->barrier.grace);
+    return sent_at >= grace_ends_at;
 }
 
 static bool is_permanent(enum arl_outcome outcome)
@@ -146,7 +159,8 @@ static struct arl_verdict explain(const struct arl_barrier *barrier, enum arl_ou
 static void confirm_taken(struct arl_barrier *barrier, struct arl_waitq *queue,
                           const struct arl_verdict *verdict)
 {
-    queue->unconfirmed = verdict->rejection != ARL_OUTDATED;
+    bool server_grants_locks = verdict->rejection == ARL_OUTDATED;
+    queue->unconfirmed = !server_grants_locks;
     if (queue->unconfirmed) {
         queue->error = verdict->request;
         barrier->verdict = *verdict;
@@ -190,7 +204,7 @@ static void settle_batch(struct arl_engine *engine, enum arl_outcome outcome, in
             arl_command_rejected(engine, token, &verdict, now);
         }
     }
-    adapt_replica_timeout(engine, replies.term_ms > ARL_TERM_NONE, has_written);
+    adapt_replica_timeout(engine, reports_term(&replies), has_written);
 }
 
 void arl_barrier_on_reply(struct arl_engine *engine, struct arl_request *request, enum arl_outcome outcome,
