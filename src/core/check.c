@@ -35,7 +35,7 @@ static void check_retired(const struct arl_engine *engine, const struct arl_wait
 {
     ARL_EACH (const struct arl_token, token, &queue->retired) {
         assert(token->state == ARL_TOKEN_RETIRED && token->queue == queue);
-        assert(token->main.state != ARL_TO_WRITE); /* rule 3 */
+        assert(token->main.state != ARL_TO_WRITE); /* a retired token is only released (rule 3) */
         assert(token->retired.releaser == NULL || (token->retired.releaser->state == ARL_RELEASING &&
                                                    token->retired.releaser->releasing == token));
         assert(engine->connected || (token->release.state == ARL_IDLE && token->next_at != ARL_NEVER));

@@ -48,7 +48,8 @@ void arl_submission_on_reply(struct arl_engine *engine, struct arl_request *requ
         arl_engine_reset(engine);
     if (outcome == ARL_NO_SCRIPT)
         arl_outbox_unknown_script(&engine->outbox, request);
-    if (outcome == ARL_EXECUTED && engine->status.waiting == 0) /* as for a release in arl_reply */
+    bool ends_outage = engine->status.waiting == 0; /* as for a release in arl_reply */
+    if (outcome == ARL_EXECUTED && ends_outage)
         engine->unavailable = false;
     if (outcome == ARL_NO_SCRIPT) /* ahead of the scripts that are not written yet */
         arl_outbox_add_as(&engine->outbox, request, ARL_SCRIPT, ARL_CLASS_EXTENSION, now);
