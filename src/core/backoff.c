@@ -49,7 +49,7 @@ arl_ns arl_backoff_poll(struct arl_random *random, int failed)
 
 arl_ns arl_backoff_release(struct arl_random *random, int errors)
 {
-    arl_ns longest = errors < 3                        ? RELEASE_BACKOFF_FIRST << errors
+    arl_ns longest = errors < ARL_RELEASE_DOUBLINGS    ? RELEASE_BACKOFF_FIRST << errors
                      : errors < RELEASE_BACKOFF_ERRORS ? RELEASE_BACKOFF_MAX
                                                        : RELEASE_BACKOFF_FINAL;
     return arl_random_between(random, longest / 2, longest);

@@ -20,6 +20,8 @@ arl_ns arl_backoff_schedule(struct arl_random *random, int64_t attempts, arl_ns 
  * s. The bounds are constants, so that one waiter's settings cannot delay another waiter. */
 arl_ns arl_backoff_poll(struct arl_random *random, int failed);
 
+#define ARL_RELEASE_DOUBLINGS 3 /* error replies after which the backoff of a release stops doubling */
+
 /* Returns the backoff (ns) before retrying a release that has had `errors` error replies: 50 ms, doubling to
  * 0.4 s, and 30 s after 100 errors (about half a minute). Jitter shortens it by up to half. */
 arl_ns arl_backoff_release(struct arl_random *random, int errors);
