@@ -36,7 +36,8 @@ void arl_budget_earn(struct arl_budget *budget, uint32_t retries)
 
 void arl_budget_success(struct arl_budget *budget)
 {
-    budget->earned += ++budget->successes % SUCCESSES_PER_RETRY == 0;
+    if (++budget->successes % SUCCESSES_PER_RETRY == 0)
+        budget->earned++;
 }
 
 void arl_budget_error(struct arl_budget *budget, arl_ns now)

@@ -4,6 +4,7 @@
 #define MIN_SLICE (50 * ARL_MS)
 /* The limit to which the slice grows without a server-side queue, while no other process takes the lock. */
 #define MAX_SLICE (800 * ARL_MS)
+#define GROWTH_TENTHS 3 /* each such slice is this many tenths longer than the previous one */
 /* Gaps in which the key stays free for polling clients: their minimum and maximum length. */
 #define GAP_MIN (4 * ARL_MS)
 #define GAP_MAX (100 * ARL_MS)
@@ -30,7 +31,7 @@ void arl_slice_begin(struct arl_slice *slice, arl_ns now)
         return;
     }
     if (slice->backed_off)
-        slice->length = arl_ns_min(slice->length / 10 * 13, MAX_SLICE);
+        slice->length = arl_ns_min(slice->length / 10 * (10 + GROWTH_TENTHS), MAX_SLICE);
     slice->backed_off = false;
     slice->began_at = now;
     slice->holds = 1;
@@ -69,5 +70,7 @@ arl_ns arl_slice_gap(const struct arl_slice *slice, bool backlog, struct arl_ran
     /* With a backlog K is never free between holds, so polling clients get the overrun on top of their
      * share. */
     arl_ns charged = backlog ? gap : gap + GAP_OVERRUN;
-    return arl_random_between(random, 0, charged - 1) < share ? gap : 0;
+    /* A share that is shorter than a gap earns one with the probability share / charged. */
+    bool earned = arl_random_between(random, 0, charged - 1) < share;
+    return earned ? gap : 0;
 }

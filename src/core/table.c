@@ -37,22 +37,22 @@ struct arl_slot *arl_table_find(const struct arl_table *table, const char *key, 
 
 static int resize(struct arl_table *table, const struct arl_settings *settings, uint32_t size)
 {
-    struct arl_table larger = *table;
-    larger.size = size;
-    larger.buckets = arl_mem_new(settings, size * sizeof(*larger.buckets));
-    if (larger.buckets == NULL)
+    struct arl_table resized = *table;
+    resized.size = size;
+    resized.buckets = arl_mem_new(settings, size * sizeof(*resized.buckets));
+    if (resized.buckets == NULL)
         return ARL_ENOMEM;
     for (uint32_t i = 0; i < table->size; i++) {
         struct arl_slot *slot = table->buckets[i];
         while (slot != NULL) {
             struct arl_slot *next = slot->next;
-            slot->next = *bucket(&larger, slot->hash);
-            *bucket(&larger, slot->hash) = slot;
+            slot->next = *bucket(&resized, slot->hash);
+            *bucket(&resized, slot->hash) = slot;
             slot = next;
         }
     }
     arl_mem_free(settings, table->buckets);
-    *table = larger;
+    *table = resized;
     return 0;
 }
 
@@ -60,7 +60,8 @@ int arl_table_add(struct arl_table *table, const struct arl_settings *settings, 
 {
     if (table->count >= table->size) {
         uint32_t size = table->size == 0 ? SIZE_MIN : table->size * 2;
-        int error = size > table->size ? resize(table, settings, size) : 0;
+        bool overflows = size <= table->size;
+        int error = overflows ? 0 : resize(table, settings, size);
         if (error != 0 && table->size == 0)
             return error; /* only the first allocation must succeed; later, chains just grow */
     }
@@ -78,7 +79,8 @@ void arl_table_remove(struct arl_table *table, const struct arl_settings *settin
         place = &(*place)->next;
     *place = slot->next;
     table->count--;
-    if (table->size > SIZE_MIN && table->count < table->size / 8)
+    bool sparse = table->count < table->size / 8;
+    if (sparse && table->size > SIZE_MIN)
         (void)resize(table, settings, table->size / 2); /* if out of memory, the table stays sparse */
 }
 

@@ -2,14 +2,15 @@
 
 #include "mem.h"
 
+#define MIN_CAPACITY 4u
 #define MAX_IDLE_CAPACITY 64u /* the largest heap that is kept without reservations */
 
 int arl_timers_reserve(struct arl_timers *timers, const struct arl_settings *settings)
 {
     if (timers->reserved == timers->capacity) {
-        uint32_t capacity = timers->capacity < 4 ? 4 : timers->capacity * 2;
-        struct arl_timer **heap =
-            capacity > timers->capacity ? arl_mem_new(settings, capacity * sizeof(*heap)) : NULL;
+        uint32_t capacity = timers->capacity < MIN_CAPACITY ? MIN_CAPACITY : timers->capacity * 2;
+        bool overflows = capacity <= timers->capacity;
+        struct arl_timer **heap = overflows ? NULL : arl_mem_new(settings, capacity * sizeof(*heap));
         if (heap == NULL)
             return ARL_ENOMEM;
         if (timers->count > 0)

@@ -20,7 +20,8 @@
 
 uint8_t arl_window_weight(enum arl_verb verb, size_t key_length)
 {
-    size_t keys = arl_kinds[verb].script == ARL_JOIN ? 2 : 1;
+    bool runs_queue_script = arl_kinds[verb].script == ARL_JOIN;
+    size_t keys = runs_queue_script ? 2 : 1; /* that script names K and its queue */
     size_t weight = keys + keys * key_length / BYTES_PER_WEIGHT;
     return weight < UINT8_MAX ? (uint8_t)weight : UINT8_MAX;
 }
@@ -30,9 +31,15 @@ bool arl_window_is_open(const struct arl_window *window)
     return !window->draining && window->in_flight < MIN_WINDOW + window->growth;
 }
 
+/* Returns whether the initial window is full. */
+static bool needs_growth(const struct arl_window *window)
+{
+    return window->in_flight >= MIN_WINDOW;
+}
+
 void arl_window_sent(struct arl_window *window, uint8_t weight, arl_ns now)
 {
-    if (window->in_flight < MIN_WINDOW && now - window->needed_at > REMEASURE_AFTER)
+    if (!needs_growth(window) && now - window->needed_at > REMEASURE_AFTER)
         window->growth = 0;
     window->in_flight += weight;
 }
@@ -41,14 +48,16 @@ void arl_window_replied(struct arl_window *window, uint8_t weight, arl_ns sent_a
                         arl_ns now)
 {
     arl_ns round_trip = arl_ns_max(now - sent_at, 1);
-    if (weight == 0)
+    bool skipped_window = weight == 0;
+    if (skipped_window)
         return;
-    if (window->in_flight >= MIN_WINDOW)
+    if (needs_growth(window))
         window->needed_at = now;
     window->in_flight -= weight;
     if (window->round_trip == 0 || round_trip < window->round_trip)
         window->round_trip = round_trip;
-    if (round_trip <= window->round_trip + arl_ns_min(ttl / QUEUEING_SHARE, MAX_QUEUEING_DELAY)) {
+    bool timely = round_trip <= window->round_trip + arl_ns_min(ttl / QUEUEING_SHARE, MAX_QUEUEING_DELAY);
+    if (timely) {
         window->timely_at = now;
         uint32_t step = 3u * weight; /* the window quadruples with each round trip */
         if (backlog && window->growth < MAX_GROWTH)
