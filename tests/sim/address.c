@@ -28,7 +28,7 @@ static void on_answer(struct sim *sim, struct alarm *alarm)
 static struct lookup *unused_lookup(struct address *address)
 {
     for (int i = 0; i < LOOKUPS_MAX; i++) {
-        if (address->lookups[i].answer.place == 0)
+        if (!alarm_is_set(&address->lookups[i].answer))
             return &address->lookups[i];
     }
     return NULL;
@@ -37,7 +37,7 @@ static struct lookup *unused_lookup(struct address *address)
 void address_look_up(struct sim *sim, struct process *process, enum owner thread)
 {
     struct lookup *lookup = unused_lookup(&process->address);
-    if (process->core != &core_current || lookup == NULL)
+    if (!process_runs_current(process) || lookup == NULL)
         return;
     int server = thread == OWNER_LOOP || sim->plan.failover ? process->primary : sim->latest_primary;
     lookup->same_server = server == process->address.server && !is_cut_off_by(sim, process, CUT_OFF_MOVED);
@@ -57,7 +57,7 @@ static void on_attempt(struct sim *sim, struct alarm *alarm)
     if (process_defers(sim, process, alarm, OWNER_LOOP) || process->conn != NULL)
         return;
     address_look_up(sim, process, OWNER_LOOP);
-    if (process->core == &core_current && process->address.sentinel_replies &&
+    if (process_runs_current(process) && process->address.sentinel_replies &&
         address_is_cut_off(sim, process)) {
         judge_sentinel_replied(sim, process);
         arl_sentinel_replied(process->engine, process_now(process));

@@ -53,7 +53,7 @@ void agenda_set(struct agenda *agenda, struct alarm *alarm, arl_ns at)
         return;
     }
     alarm->at = at;
-    if (alarm->place == 0) {
+    if (!alarm_is_set(alarm)) {
         make_room(agenda);
         alarm->place = ++agenda->count;
     }
@@ -62,7 +62,7 @@ void agenda_set(struct agenda *agenda, struct alarm *alarm, arl_ns at)
 
 void agenda_unset(struct agenda *agenda, struct alarm *alarm)
 {
-    if (alarm->place == 0)
+    if (!alarm_is_set(alarm))
         return;
     uint32_t index = alarm->place - 1;
     const struct agenda_entry last = agenda->heap[--agenda->count];

@@ -3,6 +3,7 @@
 #ifndef SIM_AGENDA_H
 #define SIM_AGENDA_H
 
+#include <stdbool.h>
 #include <stdint.h>
 
 #include "core/ticks.h"
@@ -32,6 +33,11 @@ struct agenda {
 
 /* Returns the struct of `type` whose field `member` is the alarm. */
 #define ALARM_OF(alarm, type, member) ((type *)(void *)((char *)(alarm) - offsetof(type, member)))
+
+static inline bool alarm_is_set(const struct alarm *alarm)
+{
+    return alarm->place != 0;
+}
 
 /* Sets or moves an alarm, or unsets it if `at` is ARL_NEVER. Ends the program if memory runs out. */
 void agenda_set(struct agenda *agenda, struct alarm *alarm, arl_ns at);

@@ -121,7 +121,8 @@ void coverage_executed(struct sim *sim, const struct host *host, const struct co
         sim->seen[SEEN_COUNTED_TWICE] |= answer->value >= sim->plan.replicas && conn->written > 0 &&
                                          distinct_acks(&host->node, conn->written) < sim->plan.replicas;
     } else if (verb == ARL_TERM) {
-        sim->seen[answer->value < 0 ? SEEN_NO_TERM : SEEN_GRACE] |= answer->value < sim->plan.grace / ARL_MS;
+        sim->seen[answer->value <= ARL_TERM_NONE ? SEEN_NO_TERM : SEEN_GRACE] |=
+            answer->value < sim->plan.grace / ARL_MS;
     } else if (net_is_positive(verb, answer->value)) {
         sim->seen[SEEN_OLD_GRANT] |= replaced && conn->owner == OWNER_LOOP;
         sim->seen[SEEN_OLD_GRANT_TO_WATCHDOG] |= replaced && conn->owner == OWNER_WATCHDOG;

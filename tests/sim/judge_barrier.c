@@ -8,7 +8,7 @@
 
 static bool asks_for_key(int verb)
 {
-    return verb == ARL_TRY || verb == ARL_JOIN || verb == ARL_STAY || verb == ARL_RENEW || verb == ARL_CHECK;
+    return verb == ARL_TRY || server_verb_queues(verb) || verb == ARL_RENEW || verb == ARL_CHECK;
 }
 
 /* ---- the timeout of WAIT ---- */
@@ -22,7 +22,7 @@ void judge_barrier_written(struct sim *sim, struct process *process, const struc
 {
     struct barrier_record *record = &process->barrier;
     if (asks_for_key(command->verb))
-        record->attempts[command->key[1] - '0'].written_at = sim->now;
+        record->attempts[sim_key_of(command)].written_at = sim->now;
     if (command->verb != ARL_WAIT)
         return;
     record->wait_sent_at = command->sent_at;
@@ -114,7 +114,7 @@ static bool skipped_last_attempt(const struct sim *sim, const struct task *task)
     const struct process *process = task->process;
     arl_ns written_at = process->barrier.attempts[task->key].written_at;
     return task->options.limit == ARL_LIMIT_TIMEOUT && process->silence.unanswered == 0 &&
-           process->flush.place == 0 && judge_is_undisturbed(sim, process, written_at) &&
+           !alarm_is_set(&process->flush) && judge_is_undisturbed(sim, process, written_at) &&
            written_at < task->asked_at + task->options.wait_timeout / 100 * 98 - RECENT_REFUSAL;
 }
 

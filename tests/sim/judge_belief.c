@@ -48,9 +48,9 @@ void judge_key_given(void *ctx, int key, uint32_t token, bool by_queue)
 {
     struct sim *sim = ctx;
     struct token *record = ledger_token(&sim->ledger, token);
-    record->number = ++sim->sets;
+    record->fencing_token = ++sim->sets;
     if (record->restored)
-        record->excused = sim->server.keys[key].expires_at;
+        record->excused_until = sim->server.keys[key].expires_at;
     sim->queued += by_queue;
     if (by_queue) {
         judge_grant(sim, key, token);
@@ -133,7 +133,7 @@ void judge_renewed(struct sim *sim, const struct process *process, const struct 
 
 void judge_loss_is_final(struct sim *sim, const struct process *process, const struct message *message)
 {
-    if (process->core == &core_current && message->answer.outcome == ARL_EXECUTED &&
+    if (process_runs_current(process) && message->answer.outcome == ARL_EXECUTED &&
         message->answer.value <= 0)
         ledger_token(&sim->ledger, message->command.token)->lost = true;
 }
@@ -152,7 +152,7 @@ bool judge_exceeds_attempt(const struct sim *sim, const struct task *task, arl_n
 {
     arl_ns most =
         sim->plan.reply_timeout * 11 / 10 + sim->plan.connect_timeout + 2 * sim->plan.delay + margin;
-    return task->process->core == &core_current && process_inactive_until(task->process) < task->asked_at &&
+    return process_runs_current(task->process) && process_inactive_until(task->process) < task->asked_at &&
            sim->now - arl_ns_max(task->asked_at, task->process->replied_at) >
                (most + 2 * ARL_TIMER_SLACK) * 102 / 100;
 }
@@ -236,19 +236,19 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
 void judge_write(struct sim *sim, const struct task *task)
 {
     uint64_t *highest = &sim->records[task->key].highest;
-    uint64_t number = ledger_token(&sim->ledger, task->token)->number;
-    if (number < *highest && sim->plan.safe)
+    uint64_t fencing_token = ledger_token(&sim->ledger, task->token)->fencing_token;
+    if (fencing_token < *highest && sim->plan.safe)
         sim_violation(sim, JUDGE_BELIEF,
                       "p%d.%d: its write to k%d with token %u came after one of a later holder",
                       task->process->index, task->index, task->key, task->token);
-    if (number > *highest)
-        *highest = number;
+    if (fencing_token > *highest)
+        *highest = fencing_token;
 }
 
 void judge_foreign_write(struct sim *sim, int key, uint32_t token)
 {
     uint64_t *highest = &sim->records[key].highest;
-    uint64_t number = ledger_token(&sim->ledger, token)->number;
-    if (sim->server.keys[key].token == token && number > *highest)
-        *highest = number;
+    uint64_t fencing_token = ledger_token(&sim->ledger, token)->fencing_token;
+    if (sim->server.keys[key].token == token && fencing_token > *highest)
+        *highest = fencing_token;
 }

@@ -14,7 +14,7 @@
 
 static bool is_judged(const struct task *task)
 {
-    return task->process->core == &core_current && task->options.limit == ARL_LIMIT_TIMEOUT &&
+    return process_runs_current(task->process) && task->options.limit == ARL_LIMIT_TIMEOUT &&
            task->stage == STAGE_WAITING;
 }
 
@@ -122,7 +122,7 @@ void judge_wait_replied(struct sim *sim, struct process *process, const struct m
 {
     const struct server_command *command = &message->command;
     enum arl_outcome outcome = message->answer.outcome;
-    bool queues = command->verb == ARL_JOIN || command->verb == ARL_STAY;
+    bool queues = server_verb_queues(command->verb);
     if (command->token == LEDGER_NOBODY)
         return;
     record_reply(sim, process, message);
@@ -223,7 +223,7 @@ void judge_waits_ticked(struct sim *sim, struct process *process)
 void judge_waits_drained(struct sim *sim, struct process *process, const struct arl_output *out)
 {
     arl_ns now = process_now(process);
-    for (int i = 0; process->core == &core_current && i < sim->plan.tasks; i++) {
+    for (int i = 0; process_runs_current(process) && i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
         struct wait_record *wait = &task->wait;
         if (task->stage != STAGE_WAITING && task->stage != STAGE_GRANTED)

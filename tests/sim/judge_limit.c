@@ -61,7 +61,7 @@ static void judge_limit_reached(struct sim *sim, const struct task *task)
 
 void judge_limit_event(struct sim *sim, const struct task *task, const struct arl_event *event)
 {
-    if (!task->options.renewed || task->process->core != &core_current || event->cause != ARL_LOST ||
+    if (!task->options.renewed || !process_runs_current(task->process) || event->cause != ARL_LOST ||
         event->kind != ARL_EVENT_ENDED)
         return;
     if (event->reason == ARL_TTL_ELAPSED)

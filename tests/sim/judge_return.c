@@ -44,7 +44,7 @@ static void make_due(const struct process *process, struct cleanup *cleanup)
 static void judge_release_written(struct sim *sim, const struct process *process, int verb, uint32_t token)
 {
     const struct cleanup *cleanup = cleanup_of(sim, token);
-    if (process->core != &core_current || cleanup->failed)
+    if (!process_runs_current(process) || cleanup->failed)
         return;
     if (cleanup->due_in != 0 && cleanup->due_in <= process->output.idle_count)
         sim_violation(sim, JUDGE_WIRE, "p%d: the %s of token %u was not ready when its call ended",
@@ -72,7 +72,7 @@ void judge_return_written(struct sim *sim, struct process *process, const struct
     struct cleanup *cleanup = cleanup_of(sim, token);
     cleanup->has_channel = command->channel != 0;
     if (!judge_is_release(command->verb)) {
-        output->keys[command->key[1] - '0'].token = token;
+        output->keys[sim_key_of(command)].token = token;
         return;
     }
     judge_release_written(sim, process, command->verb, token);
@@ -164,7 +164,7 @@ void judge_call_ended(struct sim *sim, const struct task *task, enum arl_cause c
 {
     struct process *process = task->process;
     uint32_t token = task->token;
-    if (process->core != &core_current || task->stage == STAGE_ENDED || cause == ARL_LOST)
+    if (!process_runs_current(process) || task->stage == STAGE_ENDED || cause == ARL_LOST)
         return;
     bool last_user = !task_shares_key(sim, task);
     if (task->stage == STAGE_WAITING) {

@@ -6,7 +6,7 @@
 
 static bool is_judged(const struct sim *sim, const struct process *process)
 {
-    return process->core == &core_current && sim->plan.wait_mode[process->index] != WAIT_BY_RELAY;
+    return process_runs_current(process) && sim->plan.wait_mode[process->index] != WAIT_BY_RELAY;
 }
 
 /* Returns how long a holder's renewal may stay unanswered, as in src/core/lease.c. */

@@ -11,7 +11,7 @@
 
 static bool is_timed(const struct task *task)
 {
-    return task->process->core == &core_current && !task->options.renewed;
+    return process_runs_current(task->process) && !task->options.renewed;
 }
 
 /* Returns whether commands have been answered promptly since well before `since`. Reaction times are
@@ -74,7 +74,7 @@ static void judge_limit(struct sim *sim, const struct task *task)
     const struct server_key *key = &sim->server.keys[task->key];
     arl_ns since = sim->now - EXTENSION_SEEN_IN;
     token->ran_out = true;
-    token->excused = ARL_NEVER;
+    token->excused_until = ARL_NEVER;
     if (key->token == task->token && key->expires_at > sim->now + EXTENSION_SEEN_IN && !task->extending &&
         token->changed_at < since && is_prompt(sim, task->process, task->asked_at))
         sim_violation(sim, JUDGE_LIVENESS, "the hold of token %u ends long before its key", task->token);

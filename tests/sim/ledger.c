@@ -4,6 +4,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* The engine sets the UUID's version, mark and variant in bytes 6 to 8, and leaves the bytes from here on. */
+#define UNCHANGED_FROM 9
+
 static void make_room(struct ledger *ledger)
 {
     if (ledger->count < ledger->capacity)
@@ -31,13 +34,13 @@ uint32_t ledger_draw(struct sim *sim, int process, int incarnation)
     return number;
 }
 
-/* The engine sets the UUID's version, mark and variant in bytes 6 to 8, so those are not compared. */
 uint32_t ledger_find(const struct sim *sim, const uint8_t id[ARL_TOKEN_SIZE])
 {
     uint32_t number;
     memcpy(&number, id, sizeof(number));
     if (number == LEDGER_NOBODY || number >= sim->ledger.count ||
-        memcmp(sim->ledger.tokens[number].id + 9, id + 9, ARL_TOKEN_SIZE - 9) != 0) {
+        memcmp(sim->ledger.tokens[number].id + UNCHANGED_FROM, id + UNCHANGED_FROM,
+               ARL_TOKEN_SIZE - UNCHANGED_FROM) != 0) {
         fprintf(stderr, "a token is not in the ledger\n");
         abort();
     }

@@ -13,9 +13,9 @@ static void on_answer_arrival(struct sim *sim, struct alarm *alarm);
 
 bool net_is_positive(int verb, int64_t value)
 {
-    if (verb == ARL_JOIN || verb == ARL_STAY)
-        return value == 0;
-    return (verb == ARL_TRY || verb == ARL_RENEW || verb == ARL_CHECK) && value > 0;
+    if (server_verb_queues(verb))
+        return value == ARL_QUEUE_OURS;
+    return (verb == ARL_TRY || verb == ARL_RENEW || verb == ARL_CHECK) && value >= ARL_KEY_OURS;
 }
 
 /* ---- messages ---- */
@@ -262,7 +262,7 @@ void net_deliver_arrived(struct sim *sim, struct conn *conn)
  * disconnect. */
 static void recycle_if_unused(struct sim *sim, struct conn *conn)
 {
-    if (conn->open || !arl_link_alone(&conn->commands) || conn->close_noticed.place != 0)
+    if (conn->open || !arl_link_alone(&conn->commands) || alarm_is_set(&conn->close_noticed))
         return;
     arl_link_remove(&conn->link);
     arl_list_push(&sim->net.closed, &conn->link);

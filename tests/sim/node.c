@@ -48,9 +48,14 @@ void node_attach(struct node *node, int slot, uint32_t id)
         set_backlog(node, true, id);
 }
 
+static int count_connected(const struct node *node)
+{
+    return node_acks(node, -1); /* This includes the replicas that have acknowledged nothing. */
+}
+
 bool node_free_backlog(struct node *node, uint32_t id)
 {
-    if (!node->is_primary || !node->has_backlog || node_acks(node, -1) > 0)
+    if (!node->is_primary || !node->has_backlog || count_connected(node) > 0)
         return false;
     set_backlog(node, false, id);
     return true;
@@ -130,10 +135,10 @@ static int64_t term_age(struct node *node, int replicas, int64_t *written)
 {
     arl_ns now = node->server.now;
     if (!node->is_primary)
-        return -1;
+        return ARL_TERM_NONE;
     if (!node_in_term(node, replicas)) {
-        if (node_acks(node, -1) < replicas)
-            return -1;
+        if (count_connected(node) < replicas)
+            return ARL_TERM_NONE;
         node->term = (struct term){node->is, (now + ARL_MS - 1) / ARL_MS * ARL_MS};
         if (replicas == 0)
             node->term.of.attachments = NOT_RECORDED;
@@ -143,7 +148,7 @@ static int64_t term_age(struct node *node, int replicas, int64_t *written)
         *written = ++node->offset;
     }
     if (!node->legacy && count_responsive(node) < replicas)
-        return -1;
+        return ARL_TERM_NONE;
     return arl_ns_max(now - node->term.since, 0) / ARL_MS;
 }
 
@@ -167,7 +172,7 @@ struct server_answer node_execute(struct node *node, const struct server_command
     if (command->verb == ARL_WAIT)
         return (struct server_answer){ARL_EXECUTED, node_acks(node, *written)};
     struct server_answer answer = server_execute(&node->server, command);
-    if (command->verb != ARL_TRY || answer.value == 1)
+    if (command->verb != ARL_TRY || answer.value == ARL_KEY_OURS)
         *written = ++node->offset;
     return answer;
 }

@@ -86,7 +86,7 @@ static void on_renew(struct sim *sim, struct alarm *alarm)
 
 void poller_reply(struct sim *sim, struct poller *poller, const struct message *message)
 {
-    bool yes = message->answer.outcome == ARL_EXECUTED && message->answer.value == 1;
+    bool yes = message->answer.outcome == ARL_EXECUTED && message->answer.value == ARL_KEY_OURS;
     if (message->command.token != poller->token)
         return;
     switch (message->command.verb) {

@@ -27,7 +27,7 @@ static bool can_replicate(const struct host *host)
 
 static void pump(struct sim *sim, struct host *host)
 {
-    if (host->transfer.place != 0 || !can_replicate(host))
+    if (alarm_is_set(&host->transfer) || !can_replicate(host))
         return;
     const struct node *primary = &host->follows->node;
     if (host->stream == STREAM_IDLE) {

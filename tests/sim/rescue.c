@@ -177,7 +177,7 @@ void rescue_reply(struct sim *sim, struct process *process, const struct message
         rescue->failed |= value < sim->plan.replicas;
     } else if (message->command.verb == ARL_TERM) {
         rescue->barrier.term_ms = value;
-    } else if (value > 0) {
+    } else if (value >= ARL_KEY_OURS) {
         rescue->positive[rescue->positive_count++] = *message;
     }
     if (--rescue->unanswered == 0)
@@ -201,7 +201,7 @@ void rescue_allow(struct sim *sim, struct process *process)
 {
     struct rescue *rescue = &process->rescue;
     struct arl_status status;
-    if (process->core != &core_current || process->conn->relays || !sim->plan.rescues)
+    if (!process_runs_current(process) || process->conn->relays || !sim->plan.rescues)
         return;
     rescue->allowed = true;
     rescue->check_at = ARL_NEVER;

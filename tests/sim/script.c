@@ -42,7 +42,7 @@ void script_start(struct sim *sim, struct process *process)
     process->open_scripts = 0;
     process->submit.fire = on_submit;
     /* Earlier releases have no arl_submit, and the Python layer sends no script through a relay. */
-    process->submits = sim->plan.script_interval > 0 && process->core == &core_current &&
+    process->submits = sim->plan.script_interval > 0 && process_runs_current(process) &&
                        sim->plan.wait_mode[process->index] != WAIT_BY_RELAY;
     if (process->submits)
         agenda_set(&sim->agenda, &process->submit,

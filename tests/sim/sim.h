@@ -87,6 +87,12 @@ bool sim_counts(const struct sim *sim);
 /* Frees the memory that is kept between schedules. */
 void sim_free(struct sim *sim);
 
+/* Returns the index of a command's key, which is the digit in its name. */
+static inline uint8_t sim_key_of(const struct arl_command *command)
+{
+    return (uint8_t)(command->key[1] - '0');
+}
+
 /* Returns the latest primary. */
 struct server *sim_primary(struct sim *sim);
 

@@ -6,10 +6,10 @@ void watchdog_arm(struct sim *sim, struct process *process)
 {
     struct watchdog *watchdog = &process->watchdog;
     /* The thread checks once it has connected. */
-    if (watchdog->connect.place != 0)
+    if (alarm_is_set(&watchdog->connect))
         return;
     arl_ns due = process->core->overdue(process->engine, process_now(process), NULL);
-    if (due == watchdog->due_at && watchdog->check.place != 0)
+    if (due == watchdog->due_at && alarm_is_set(&watchdog->check))
         return;
     watchdog->due_at = due;
     arl_ns at = clock_reaches(&process->clock, due);
@@ -29,9 +29,9 @@ struct message watchdog_message_of(const struct sim *sim, const struct arl_comma
 {
     struct message message = {.local_at = command->sent_at};
     message.command = (struct server_command){.verb = (uint8_t)command->verb,
-                                              .key = (uint8_t)(command->key[1] - '0'),
+                                              .key = sim_key_of(command),
                                               .with_text = true,
-                                              .serves_queue = command->token[6] >> 4 == 8,
+                                              .serves_queue = uuid_serves_queue(command->token),
                                               .token = ledger_find(sim, command->token),
                                               .ttl = command->ttl};
     return message;
@@ -106,8 +106,6 @@ struct arl_command watchdog_command_of(struct sim *sim, const struct message *me
 {
     const struct token *token = ledger_token(&sim->ledger, message->command.token);
     memcpy(id, token->id, ARL_TOKEN_SIZE);
-    id[6] = (uint8_t)((id[6] & 0x0F) | (message->command.serves_queue ? 0x80 : 0x40));
-    id[8] = 0x80 | (id[8] & 0x3F);
     return (struct arl_command){.verb = (enum arl_verb)message->command.verb,
                                 .key = sim->key_names[message->command.key],
                                 .key_length = sim->plan.key_length,
