@@ -7,6 +7,9 @@
 #include "core/ticks.h"
 
 #define CLOCK_DRIFT_MAX 10000 /* This is 1% in parts per million. */
+/* A duration on one clock is within these percentages of that on another, with room for twice the drift. */
+#define CLOCK_SLOW_PERCENT 98
+#define CLOCK_FAST_PERCENT 102
 #define CLOCK_MILLION 1000000
 #define CLOCK_FAR (ARL_NEVER / CLOCK_MILLION / 2) /* No schedule lasts this long (76 minutes). */
 

@@ -11,6 +11,11 @@ static bool asks_for_key(int verb)
     return verb == ARL_TRY || server_verb_queues(verb) || verb == ARL_RENEW || verb == ARL_CHECK;
 }
 
+static bool awaits_barrier(const struct key_attempt *attempt)
+{
+    return attempt->token != LEDGER_NOBODY;
+}
+
 /* ---- the timeout of WAIT ---- */
 
 arl_ns judge_usual_wait(const struct sim *sim)
@@ -39,8 +44,9 @@ static void limit_wait(struct barrier_record *record, int64_t term_ms)
 {
     bool has_written = false;
     for (int i = 0; i < KEYS_MAX; i++)
-        has_written |= record->attempts[i].token != LEDGER_NOBODY && !record->attempts[i].refused;
-    if (term_ms < 0)
+        has_written |= awaits_barrier(&record->attempts[i]) && !record->attempts[i].refused;
+    bool replicas_missing = term_ms <= ARL_TERM_NONE;
+    if (replicas_missing)
         record->justified_wait = 0;
     else
         record->justified_wait = arl_ns_max(2 * record->wait_took, has_written ? 0 : record->justified_wait);
@@ -57,10 +63,13 @@ static bool serves_waiters(struct sim *sim, const struct process *process, int k
 
 static enum refusal refusal_after(const struct sim *sim, const struct barrier_record *record, int64_t term_ms)
 {
-    if ((sim->plan.replicas > 0 && !record->acknowledged) || term_ms * ARL_MS < sim->plan.grace)
+    bool replicated = sim->plan.replicas == 0 || record->acknowledged;
+    bool in_grace_period = term_ms * ARL_MS < sim->plan.grace;
+    if (!replicated || in_grace_period)
         return REFUSAL_UNCONFIRMED;
     /* The engine allows for clock drift. */
-    return term_ms * ARL_MS < sim->plan.grace / 100 * 102 ? REFUSAL_BORDERLINE : REFUSAL_CONFIRMED;
+    return term_ms * ARL_MS < sim->plan.grace / 100 * CLOCK_FAST_PERCENT ? REFUSAL_BORDERLINE
+                                                                         : REFUSAL_CONFIRMED;
 }
 
 static void settle(struct sim *sim, struct process *process, int64_t term_ms)
@@ -69,7 +78,7 @@ static void settle(struct sim *sim, struct process *process, int64_t term_ms)
     limit_wait(record, term_ms);
     for (int i = 0; i < sim->plan.keys; i++) {
         struct key_attempt *attempt = &record->attempts[i];
-        if (attempt->token != LEDGER_NOBODY && serves_waiters(sim, process, i, attempt->token))
+        if (awaits_barrier(attempt) && serves_waiters(sim, process, i, attempt->token))
             attempt->refusal = refusal_after(sim, record, term_ms);
         attempt->token = LEDGER_NOBODY;
     }
@@ -92,7 +101,7 @@ void judge_barrier_replied(struct sim *sim, struct process *process, const struc
         record->wait_took = process_now(process) - record->wait_sent_at;
         record->acknowledged = answered && answer->value >= sim->plan.replicas;
     } else if (verb == ARL_TERM && answer->outcome != ARL_NO_SCRIPT) {
-        settle(sim, process, answered ? answer->value : -1);
+        settle(sim, process, answered ? answer->value : ARL_TERM_NONE);
     } else if (asks_for_key(verb) && message->redirected) { /* No barrier covers another server. */
         attempt->refusal = REFUSAL_BORDERLINE;
     } else if (asks_for_key(verb)) {
@@ -113,9 +122,10 @@ static bool skipped_last_attempt(const struct sim *sim, const struct task *task)
 {
     const struct process *process = task->process;
     arl_ns written_at = process->barrier.attempts[task->key].written_at;
-    return task->options.limit == ARL_LIMIT_TIMEOUT && process->silence.unanswered == 0 &&
-           !alarm_is_set(&process->flush) && judge_is_undisturbed(sim, process, written_at) &&
-           written_at < task->asked_at + task->options.wait_timeout / 100 * 98 - RECENT_REFUSAL;
+    arl_ns earliest_deadline = task->asked_at + task->options.wait_timeout / 100 * CLOCK_SLOW_PERCENT;
+    bool attempt_may_be_pending = process->silence.unanswered != 0 || alarm_is_set(&process->flush);
+    return task->options.limit == ARL_LIMIT_TIMEOUT && !attempt_may_be_pending &&
+           judge_is_undisturbed(sim, process, written_at) && written_at < earliest_deadline - RECENT_REFUSAL;
 }
 
 void judge_barrier_event(struct sim *sim, const struct task *task, const struct arl_event *event)

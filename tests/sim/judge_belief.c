@@ -14,6 +14,21 @@ arl_ns judge_valid_until(const struct task *task)
     return task->handle != NULL ? task->process->core->valid_until(task->handle) : 0;
 }
 
+bool judge_has_lease(const struct task *task)
+{
+    return judge_valid_until(task) != 0;
+}
+
+bool judge_has_valid_lease(const struct task *task)
+{
+    return judge_valid_until(task) > process_now(task->process);
+}
+
+bool judge_has_expired_lease(const struct task *task)
+{
+    return judge_has_lease(task) && !judge_has_valid_lease(task);
+}
+
 struct task *judge_valid_holder(struct sim *sim, uint32_t token)
 {
     const struct token *record = ledger_token(&sim->ledger, token);
@@ -22,7 +37,7 @@ struct task *judge_valid_holder(struct sim *sim, uint32_t token)
     struct process *process = &sim->processes[record->process];
     for (int i = 0; process->engine != NULL && i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
-        if (judge_valid_until(task) > process_now(process) &&
+        if (judge_has_valid_lease(task) &&
             ledger_find(sim, task->process->core->token(task->handle)) == token)
             return task;
     }
@@ -93,14 +108,13 @@ static bool should_know(const struct sim *sim, const struct process *process, in
 
 static void judge_task(struct sim *sim, const struct process *process, struct task *task)
 {
-    arl_ns until = judge_valid_until(task), now = process_now(process);
     if (!agrees(task))
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: is in stage %d, but its handle is in state %d",
                       process->index, task->index, (int)task->stage,
                       task->handle != NULL ? (int)task->process->core->state(task->handle) : -1);
-    if (until != 0)
+    if (judge_has_lease(task))
         judge_limit_holder(sim, task);
-    if (until <= now)
+    if (!judge_has_valid_lease(task))
         return;
     uint32_t token = ledger_find(sim, task->process->core->token(task->handle));
     if (sim->server.keys[task->key].token != token &&
@@ -122,19 +136,21 @@ void judge_settled(struct sim *sim, struct process *process)
         judge_task(sim, process, &process->tasks[i]);
 }
 
+static bool is_negative(const struct server_answer *answer)
+{
+    return answer->outcome == ARL_EXECUTED && answer->value < ARL_KEY_OURS;
+}
+
 void judge_renewed(struct sim *sim, const struct process *process, const struct message *message)
 {
-    const struct server_answer *answer = &message->answer;
-    if (answer->outcome == ARL_EXECUTED && answer->value <= 0 &&
-        judge_valid_holder(sim, message->command.token) != NULL)
+    if (is_negative(&message->answer) && judge_valid_holder(sim, message->command.token) != NULL)
         sim_violation(sim, JUDGE_BELIEF, "p%d: considers token %u valid after a negative reply about k%d",
                       process->index, message->command.token, message->command.key);
 }
 
 void judge_loss_is_final(struct sim *sim, const struct process *process, const struct message *message)
 {
-    if (process_runs_current(process) && message->answer.outcome == ARL_EXECUTED &&
-        message->answer.value <= 0)
+    if (process_runs_current(process) && is_negative(&message->answer))
         ledger_token(&sim->ledger, message->command.token)->lost = true;
 }
 
@@ -150,11 +166,12 @@ void judge_remaining(struct sim *sim, const struct task *task, arl_ns left, arl_
  * This is checked only if the loop has run all the time. */
 bool judge_exceeds_attempt(const struct sim *sim, const struct task *task, arl_ns margin)
 {
-    arl_ns most =
-        sim->plan.reply_timeout * 11 / 10 + sim->plan.connect_timeout + 2 * sim->plan.delay + margin;
-    return process_runs_current(task->process) && process_inactive_until(task->process) < task->asked_at &&
-           sim->now - arl_ns_max(task->asked_at, task->process->replied_at) >
-               (most + 2 * ARL_TIMER_SLACK) * 102 / 100;
+    arl_ns attempt_timeout = sim->plan.reply_timeout * 11 / 10;
+    bool loop_kept_running = process_inactive_until(task->process) < task->asked_at;
+    arl_ns silent_for = sim->now - arl_ns_max(task->asked_at, task->process->replied_at);
+    arl_ns most = attempt_timeout + sim->plan.connect_timeout + 2 * sim->plan.delay + margin;
+    return process_runs_current(task->process) && loop_kept_running &&
+           silent_for > (most + 2 * ARL_TIMER_SLACK) * CLOCK_FAST_PERCENT / 100;
 }
 
 /* Returns whether a wait may end with this cause now. A permanent failure since the call ends it at once.
@@ -162,8 +179,8 @@ bool judge_exceeds_attempt(const struct sim *sim, const struct task *task, arl_n
 static bool may_end(const struct sim *sim, const struct task *task, enum arl_cause cause)
 {
     const struct process *process = task->process;
-    arl_ns waited = (sim->now - task->asked_at) * 102 / 100 + ARL_MS;
-    if ((task->stage != STAGE_WAITING && task->stage != STAGE_GRANTED) || cause == ARL_CLOSED)
+    arl_ns waited = (sim->now - task->asked_at) * CLOCK_FAST_PERCENT / 100 + ARL_MS;
+    if (!task_is_acquiring(task) || cause == ARL_CLOSED)
         return true;
     if (cause == ARL_SERVER_ERROR && judge_is_unconfirmed(sim, task) && may_end(sim, task, ARL_GAVE_UP))
         return true;
@@ -173,7 +190,8 @@ static bool may_end(const struct sim *sim, const struct task *task, enum arl_cau
         waited -= judge_silence_unread(process);
     bool unavailable = cause == ARL_UNREACHABLE || cause == ARL_SERVER_ERROR || cause == ARL_MOVED;
     arl_ns permanent_at = cause == ARL_UNREACHABLE ? process->final_since : process->refused_at;
-    if (unavailable && (permanent_at >= task->asked_at || process->core->oldest))
+    bool failed_permanently = permanent_at >= task->asked_at;
+    if (unavailable && (failed_permanently || process->core->oldest))
         return true;
     switch (task->options.limit) {
     case ARL_LIMIT_NONE:
@@ -193,7 +211,7 @@ static bool may_end(const struct sim *sim, const struct task *task, enum arl_cau
 
 void judge_event(struct sim *sim, const struct task *task, const struct arl_event *event)
 {
-    bool lost = event->cause == ARL_LOST, reason = lost || event->cause == ARL_NOT_OWNED;
+    bool lost = event->cause == ARL_LOST, needs_reason = lost || event->cause == ARL_NOT_OWNED;
     int process = task->process->index;
     judge_timed_event(sim, task, event);
     judge_limit_event(sim, task, event);
@@ -210,13 +228,14 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
     judge_call_ended(sim, task, event->cause);
     if (task->stage == STAGE_IDLE || task->stage == STAGE_ENDED)
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended a second time", process, task->index);
-    if (lost != (task->stage == STAGE_HELD) && event->cause != ARL_CLOSED)
+    bool cause_fits_stage = task->stage == STAGE_HELD ? lost : !lost;
+    if (!cause_fits_stage && event->cause != ARL_CLOSED)
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %d in stage %d", process, task->index,
                       (int)event->cause, (int)task->stage);
-    if (reason != (event->reason != 0))
+    if (needs_reason != (event->reason != 0))
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %d, which does not fit reason %d", process,
                       task->index, (int)event->cause, (int)event->reason);
-    if (lost && sim->plan.safe && event->reason >= ARL_DELETED &&
+    if (lost && sim->plan.safe && judge_server_denied(event->reason) &&
         sim->server.keys[task->key].token == task->token)
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: is told that it has lost k%d, which still has its token %u",
                       process, task->index, task->key, task->token);

@@ -23,7 +23,7 @@ static bool has_holder(const struct task *task)
 {
     for (int i = 0; i < TASKS_MAX; i++) {
         const struct task *other = &task->process->tasks[i];
-        if (other->key == task->key && judge_valid_until(other) != 0)
+        if (other->key == task->key && judge_has_lease(other))
             return true;
     }
     return false;
@@ -118,20 +118,28 @@ void judge_wait_written(struct sim *sim, struct process *process, const struct s
     }
 }
 
+/* Returns whether the reply to an attempt says that K is taken. */
+static bool is_refusal(const struct message *message)
+{
+    const struct server_answer *answer = &message->answer;
+    if (answer->outcome != ARL_EXECUTED)
+        return false;
+    if (server_verb_queues(message->command.verb))
+        return answer->value >= ARL_QUEUE_WAITING;
+    return message->command.verb == ARL_TRY && answer->value == ARL_KEY_TAKEN;
+}
+
 void judge_wait_replied(struct sim *sim, struct process *process, const struct message *message)
 {
     const struct server_command *command = &message->command;
     enum arl_outcome outcome = message->answer.outcome;
-    bool queues = server_verb_queues(command->verb);
     if (command->token == LEDGER_NOBODY)
         return;
     record_reply(sim, process, message);
     if (ledger_token(&sim->ledger, command->token)->retired || outcome == ARL_NO_SCRIPT)
         return;
     /* A relay's refusal proves nothing, and a protected engine first awaits the barrier. */
-    bool taken =
-        outcome == ARL_EXECUTED && !process->conn->relays && !plan_protects(&sim->plan) &&
-        (queues ? message->answer.value > 0 : command->verb == ARL_TRY && message->answer.value == 0);
+    bool taken = is_refusal(message) && !process->conn->relays && !plan_protects(&sim->plan);
     for (int i = 0; i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
         if (task->key != command->key)
@@ -150,7 +158,8 @@ void judge_wait_replied(struct sim *sim, struct process *process, const struct m
 
 void judge_wait_pushed(struct sim *sim, struct process *process, int key, uint32_t token)
 {
-    for (int i = 0; token != LEDGER_NOBODY && i < sim->plan.tasks; i++)
+    bool is_grant = token != LEDGER_NOBODY;
+    for (int i = 0; is_grant && i < sim->plan.tasks; i++)
         process->tasks[i].wait.maybe_taken |= process->tasks[i].key == key;
 }
 
@@ -205,7 +214,8 @@ static void judge_silent_server(struct sim *sim, const struct task *task)
 void judge_waits_ticked(struct sim *sim, struct process *process)
 {
     arl_ns now = process_now(process);
-    if (now == process->late_tick_at) /* A late tick may have postponed the timer to the next instant. */
+    bool after_late_tick = now == process->late_tick_at;
+    if (after_late_tick) /* That tick may have postponed the timer to the next instant. */
         return;
     for (int i = 0; i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
@@ -226,7 +236,7 @@ void judge_waits_drained(struct sim *sim, struct process *process, const struct 
     for (int i = 0; process_runs_current(process) && i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
         struct wait_record *wait = &task->wait;
-        if (task->stage != STAGE_WAITING && task->stage != STAGE_GRANTED)
+        if (!task_is_acquiring(task))
             continue;
         if (has_holder(task))
             wait->maybe_taken = wait->applies = true;
@@ -252,8 +262,9 @@ static bool may_time_out(const struct sim *sim, const struct task *task)
     /* In an outage or after a rejected grant, the timeout of a connection attempt may apply. */
     bool healthy = !task->wait.in_outage && !plan_protects(&sim->plan) && process->conn != NULL &&
                    !process->conn->relays && process->connected_at < task->asked_at;
+    bool has_replied = process->replied_at > process->connected_at;
     /* Until a connection's first reply, and after a redirect, the time counts from the call. */
-    if (healthy && (process->replied_at <= process->connected_at || task->wait.redirected))
+    if (healthy && (!has_replied || task->wait.redirected))
         return now - asked_at >= attempt_timeout(sim);
     if (healthy) /* Every reply restarts the timeout, however slow the server is. */
         return now - arl_ns_max(asked_at, process->silence.since) >= sim->plan.reply_timeout;
@@ -268,11 +279,12 @@ void judge_wait_ended(struct sim *sim, const struct task *task, enum arl_cause c
     if (cause == ARL_GAVE_UP && !wait->maybe_taken)
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: reports k%d as taken, but has not learned that",
                       task->process->index, task->index, task->key);
-    if (!wait->maybe_taken && !wait->maybe_failed && !may_time_out(sim, task))
+    bool in_first_attempt = !wait->maybe_taken && !wait->maybe_failed;
+    if (in_first_attempt && !may_time_out(sim, task))
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ends with cause %d during its first attempt",
                       task->process->index, task->index, (int)cause);
     if (!wait->applies)
         judge_silent_server(sim, task);
-    sim->seen[SEEN_FIRST_ATTEMPT_TIMEOUT] |= !wait->maybe_taken && !wait->maybe_failed;
+    sim->seen[SEEN_FIRST_ATTEMPT_TIMEOUT] |= in_first_attempt;
     sim->seen[SEEN_DEADLINE_AFTER_FAILURE] |= !wait->maybe_taken && wait->applies;
 }

@@ -71,13 +71,15 @@ void judge_exclusion(struct sim *sim, const struct task *task, uint32_t number)
 {
     struct token *token = ledger_token(&sim->ledger, number);
     uint32_t *holder = &sim->records[task->key].holder;
+    bool primary_has_changed = sim->primary_since != 0;
     if (*holder != number) {
         /* A lease that comes back after another holder's turn has hidden that turn from its task. */
-        if (judge_valid_holder(sim, *holder) != NULL || token->held_since != 0)
+        bool comes_back = token->held_since != 0;
+        if (judge_valid_holder(sim, *holder) != NULL || comes_back)
             report_overlap(sim, task, number, *holder);
         *holder = number;
         token->held_since = sim->now;
-        sim->seen[SEEN_LATER_HOLD] |= sim->primary_since != 0;
+        sim->seen[SEEN_LATER_HOLD] |= primary_has_changed;
     }
     sim->seen[SEEN_SURVIVOR] |=
         token->held_since < sim->primary_since && sim->now > sim->primary_since + sim->plan.grace;
@@ -93,17 +95,18 @@ arl_ns judge_owed_until(struct sim *sim, const struct task *task)
         return task->ends_at;
     /* The engine knows K's expiry only if its latest command was a check that changed nothing. */
     if (!sim->plan.healthy || task->extending || key->token != task->token ||
-        ledger_token(&sim->ledger, task->token)->renewed_for != ARL_MS)
+        ledger_token(&sim->ledger, task->token)->renewed_for != KEEP_TTL)
         return 0;
-    return clock_shows(&task->process->clock, key->expires_at - 100 * ARL_MS - sim->plan.grace / 10);
+    arl_ns tolerance = 100 * ARL_MS + sim->plan.grace / 10;
+    return clock_shows(&task->process->clock, key->expires_at - tolerance);
 }
 
 void judge_failover_event(struct sim *sim, const struct task *task, const struct arl_event *event)
 {
     if (!sim->plan.healthy)
         return;
-    /* judge_kept covers blocked loops. */
-    if (event->cause == ARL_LOST && task->process->stalled_until == 0 &&
+    bool was_ever_blocked = task->process->stalled_until != 0; /* judge_kept covers blocked loops. */
+    if (event->cause == ARL_LOST && !was_ever_blocked &&
         process_now(task->process) < judge_owed_until(sim, task))
         sim_violation(sim, JUDGE_LIVENESS, "token %u is lost, but no server has failed", task->token);
     if (event->cause == ARL_SERVER_ERROR && !sim->plan.first_use)

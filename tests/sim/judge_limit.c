@@ -25,10 +25,12 @@ void judge_limit_written(struct sim *sim, const struct server_command *command, 
 void judge_limit_grant(struct sim *sim, const struct task *task)
 {
     struct token *token = ledger_token(&sim->ledger, task->token);
-    if (!token->granted)
+    bool is_hand_off = token->granted;
+    if (!is_hand_off)
         return;
     sim->seen[SEEN_HAND_OFF_WITH_LIMIT] |= task->at_most != ARL_NEVER;
-    if (token->ending_from != 0 && process_now(task->process) > token->ending_from)
+    bool had_limit = token->ending_from != 0;
+    if (had_limit && process_now(task->process) > token->ending_from)
         sim_violation(sim, JUDGE_LIVENESS, "token %u is handed off just before its time limit", task->token);
     token->ending_from = 0;
 }
@@ -66,7 +68,7 @@ void judge_limit_event(struct sim *sim, const struct task *task, const struct ar
         return;
     if (event->reason == ARL_TTL_ELAPSED)
         judge_limit_reached(sim, task);
-    else if (task->reaches_limit && event->reason < ARL_DELETED)
+    else if (task->reaches_limit && !judge_server_denied(event->reason))
         sim_violation(sim, JUDGE_BELIEF, "token %u has reached its time limit, but is lost for reason %d",
                       task->token, (int)event->reason);
     else if (sim->plan.calm)

@@ -53,7 +53,8 @@ void judge_queue_served(struct sim *sim, int key, uint32_t token)
     sim->seen[SEEN_LATE_GRANT] |= serves_newest && queue->count > 0;
     for (int i = 0; is_orderly(sim) && i < queue->count; i++) {
         uint32_t other = queue->entries[i].token;
-        if ((ledger_token(&sim->ledger, other)->queue.arrival > arrival) == serves_newest)
+        bool other_is_newer = ledger_token(&sim->ledger, other)->queue.arrival > arrival;
+        if (serves_newest ? other_is_newer : !other_is_newer)
             sim_violation(sim, JUDGE_WIRE, "token %u gets k%d before token %u, which is %s", token, key,
                           other, serves_newest ? "newer" : "older");
     }

@@ -21,6 +21,18 @@ static bool is_due(const struct sim *sim, const struct task *task, int thirds)
            until - now <= period_of(sim, task) / 3 * thirds;
 }
 
+/* Returns whether the task's lease justifies a connection. */
+static bool is_in_danger(const struct sim *sim, const struct task *task)
+{
+    return is_due(sim, task, 1);
+}
+
+/* Returns whether the thread renews the task's lease once it has a connection. */
+static bool joins_rescue(const struct sim *sim, const struct task *task)
+{
+    return is_due(sim, task, 2);
+}
+
 void judge_rescue_grant(struct task *task)
 {
     arl_ns now = process_now(task->process);
@@ -32,7 +44,7 @@ void judge_rescue_next_check(struct sim *sim, const struct process *process)
 {
     for (int i = 0; i < sim->plan.tasks; i++) {
         const struct task *task = &process->tasks[i];
-        if (task->options.renewed && judge_valid_until(task) != 0 &&
+        if (task->options.renewed && judge_has_lease(task) &&
             process->rescue.check_at > process_now(process) + period_of(sim, task) / 3)
             sim_violation(sim, JUDGE_LIVENESS,
                           "the rescue thread may sleep through the last third of token %u", task->token);
@@ -46,12 +58,13 @@ void judge_rescue_attempt(struct sim *sim, struct process *process)
     for (int i = 0; i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
         struct rescue_record *record = &task->rescue;
-        if (!is_due(sim, task, 2))
+        if (!joins_rescue(sim, task))
             continue;
         bool repeats = record->valid_until == judge_valid_until(task);
-        if (is_due(sim, task, 1) && now >= record->not_before) {
+        if (is_in_danger(sim, task) && now >= record->not_before) {
             in_danger = true;
-            justified |= !repeats || now - record->attempted_at > period_of(sim, task) / 3 / MAX_ATTEMPTS;
+            arl_ns retry_delay = period_of(sim, task) / 3 / MAX_ATTEMPTS;
+            justified |= !repeats || now - record->attempted_at > retry_delay;
             sim->seen[SEEN_RESCUE_RETRY] |= repeats;
         }
         record->not_before = 0; /* Once a lease has joined an attempt, only the retry delay applies. */
@@ -71,9 +84,9 @@ void judge_rescue_written(struct sim *sim, struct task *task, const struct serve
         sim_violation(sim, JUDGE_WIRE, "token %u is rescued %s", command->token,
                       process->stall.has_moved ? "at a server that its client has left"
                                                : "after its stall_limit");
-    else if (token->retired || judge_valid_holder(sim, command->token) != task || !is_due(sim, task, 2))
+    else if (token->retired || judge_valid_holder(sim, command->token) != task || !joins_rescue(sim, task))
         sim_violation(sim, JUDGE_WIRE, "token %u is rescued, but is not due", command->token);
-    else if (!task->options.renewed && command->ttl > ARL_MS)
+    else if (!task->options.renewed && command->ttl > KEEP_TTL)
         sim_violation(sim, JUDGE_WIRE, "a rescue lengthens the timed lock of token %u", command->token);
     judge_limit_written(sim, command, false);
     task->rescue.sent_at = process_now(process);
@@ -81,16 +94,17 @@ void judge_rescue_written(struct sim *sim, struct task *task, const struct serve
         process_now(process) > arl_ns_add(token->last_confirmed_at, task->options.stall_limit);
     sim->seen[SEEN_RESCUE_TO_LIMIT] |= command->ttl >= task->ends_at - process_now(process);
     const struct conn *watchdog = process->watchdog.conn;
-    sim->seen[SEEN_THREE_RENEWERS] |=
-        process->silence.renewal.request != 0 && watchdog != NULL &&
-        !(arl_link_alone(&watchdog->commands) && arl_link_alone(&watchdog->replies));
+    bool loop_renews = process->silence.renewal.request != 0;
+    bool watchdog_renews =
+        watchdog != NULL && !(arl_link_alone(&watchdog->commands) && arl_link_alone(&watchdog->replies));
+    sim->seen[SEEN_THREE_RENEWERS] |= loop_renews && watchdog_renews;
 }
 
 void judge_rescue_batch(struct sim *sim, const struct process *process)
 {
     for (int i = 0; i < sim->plan.tasks; i++) {
         const struct task *task = &process->tasks[i];
-        if (task->options.renewed && is_due(sim, task, 2) && task->rescue.sent_at != process_now(process))
+        if (task->options.renewed && joins_rescue(sim, task) && task->rescue.sent_at != process_now(process))
             sim_violation(sim, JUDGE_WIRE, "token %u is missing from a rescue", task->token);
     }
 }
@@ -115,21 +129,22 @@ static bool had_time(const struct sim *sim, const struct task *task, arl_ns unti
     const struct process *process = task->process;
     arl_ns period = period_of(sim, task), replied_at = clock_shows(&process->clock, process->replied_at);
     arl_ns hindered_until = arl_ns_max(process->rescue.hindered_until, process->paused_until);
-    return clock_shows(&process->clock, hindered_until) < until - period / 4 &&
-           task->rescue.excluded_until < until - period / 4 && task->rescue.held_at < until - period / 3 &&
-           task->rescue.late_reply_at < until - period / 2 &&
-           (replied_at <= task->granted_at || replied_at < until - period / 2);
+    bool free_to_act = clock_shows(&process->clock, hindered_until) < until - period / 4 &&
+                       task->rescue.excluded_until < until - period / 4;
+    bool noticed_hold = task->rescue.held_at < until - period / 3;
+    bool noticed_replies = task->rescue.late_reply_at < until - period / 2 &&
+                           (replied_at <= task->granted_at || replied_at < until - period / 2);
+    return free_to_act && noticed_hold && noticed_replies;
 }
 
 void judge_rescued(struct sim *sim, const struct process *process)
 {
-    if (!(sim->plan.safe || sim->plan.healthy) || !process->rescue.allowed ||
-        judge_rescue_is_hindered(sim, process))
+    if (!plan_keeps_keys(&sim->plan) || !process->rescue.allowed || judge_rescue_is_hindered(sim, process))
         return;
     for (int i = 0; i < sim->plan.tasks; i++) {
         const struct task *task = &process->tasks[i];
         arl_ns until = judge_valid_until(task);
-        if (task->stage != STAGE_HELD || until == 0 || until > process_now(process))
+        if (task->stage != STAGE_HELD || !judge_has_expired_lease(task))
             continue;
         arl_ns owed_until = task->options.renewed                ? task->ends_at
                             : task->token_to_keep == task->token ? task->kept_until
@@ -146,7 +161,7 @@ void judge_rescue_watchdog_reply(struct sim *sim, struct process *process, uint3
     judge_rescued(sim, process);
     for (int i = 0; i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
-        if (task->token == token && judge_valid_until(task) <= process_now(process))
+        if (task->token == token && !judge_has_valid_lease(task))
             task->rescue.late_reply_at = process_now(process);
     }
 }

@@ -32,10 +32,22 @@ static bool is_healthy(const struct process *process, const struct cleanup *clea
     return !cleanup->failed && process->conn != NULL && process->connected_at < cleanup->released_at;
 }
 
+/* Returns whether the token's call has ended, and has left a RELEASE or LEAVE to be written. */
+static bool is_rollback(const struct cleanup *cleanup)
+{
+    return cleanup->due_in != 0;
+}
+
+/* Returns whether the token's RELEASE has been answered. */
+static bool is_confirmed(const struct cleanup *cleanup)
+{
+    return cleanup->confirmed_at != 0;
+}
+
 /* Requires the token's next command before the engine is idle again. */
 static void make_due(const struct process *process, struct cleanup *cleanup)
 {
-    if (cleanup->unowned && !cleanup->unanswered && !cleanup->complete && cleanup->due_in == 0)
+    if (cleanup->unowned && !cleanup->unanswered && !cleanup->complete && !is_rollback(cleanup))
         cleanup->due_in = process->output.idle_count + 1;
 }
 
@@ -46,25 +58,28 @@ static void judge_release_written(struct sim *sim, const struct process *process
     const struct cleanup *cleanup = cleanup_of(sim, token);
     if (!process_runs_current(process) || cleanup->failed)
         return;
-    if (cleanup->due_in != 0 && cleanup->due_in <= process->output.idle_count)
+    bool engine_was_idle_first = is_rollback(cleanup) && cleanup->due_in <= process->output.idle_count;
+    bool bypasses_queue = verb == ARL_RELEASE && uses_queue(process, cleanup);
+    bool cuts_gap_short = verb == ARL_LEAVE && process_now(process) < cleanup->gap_until;
+    bool call_still_waits = !cleanup->unowned;
+    if (engine_was_idle_first)
         sim_violation(sim, JUDGE_WIRE, "p%d: the %s of token %u was not ready when its call ended",
                       process->index, judge_verb_name(verb), token);
-    if (verb == ARL_RELEASE && cleanup->last_user && uses_queue(process, cleanup))
+    if (bypasses_queue && cleanup->last_user)
         sim_violation(sim, JUDGE_WIRE, "p%d: token %u bypasses the queue, but no call waits to serve it",
                       process->index, token);
-    if (verb == ARL_LEAVE && !cleanup->unowned && is_healthy(process, cleanup) &&
-        process_now(process) < cleanup->gap_until)
+    if (cuts_gap_short && call_still_waits && is_healthy(process, cleanup))
         sim_violation(sim, JUDGE_LIVENESS, "p%d: token %u leaves no gap for polling clients", process->index,
                       token);
-    sim->seen[SEEN_ROLLBACK] |= cleanup->due_in != 0;
-    sim->seen[SEEN_ROLLBACK_IN_BARRIER] |= cleanup->due_in != 0 && process->output.in_barrier;
+    sim->seen[SEEN_ROLLBACK] |= is_rollback(cleanup);
+    sim->seen[SEEN_ROLLBACK_IN_BARRIER] |= is_rollback(cleanup) && process->output.in_barrier;
 }
 
 void judge_return_written(struct sim *sim, struct process *process, const struct arl_command *command)
 {
     struct output_record *output = &process->output;
-    output->congested |=
-        command->verb == ARL_SCRIPT || sim->plan.key_length > 2 || process->silence.unanswered > OPEN_WINDOW;
+    bool may_be_large = command->verb == ARL_SCRIPT || sim->plan.key_length > KEY_LENGTH_SHORT;
+    output->congested |= may_be_large || process->silence.unanswered > OPEN_WINDOW;
     output->in_barrier |= command->verb == ARL_TERM;
     if (command->token == NULL)
         return;
@@ -99,7 +114,7 @@ void judge_return_replied(struct sim *sim, struct process *process, const struct
         return;
     cleanup->unanswered = false;
     if (executed && command->verb == ARL_LEAVE) {
-        cleanup->complete |= answer->value != 0;
+        cleanup->complete |= answer->value != ARL_LEAVE_REPEAT;
     } else if (executed) { /* A successor that has made its attempt serves the queue in its turn. */
         bool followed = process->output.keys[command->key].token != command->token;
         cleanup->complete |= followed || !uses_queue(process, cleanup);
@@ -122,7 +137,8 @@ void judge_return_drained(struct sim *sim, struct process *process, const struct
     output->needs_reset = LEDGER_NOBODY;
     if (process->silence.unanswered == 0)
         output->congested = output->in_barrier = false;
-    output->idle_count += process->conn != NULL && !out->to_write && !output->congested;
+    bool idle = process->conn != NULL && !out->to_write && !output->congested;
+    output->idle_count += idle;
 }
 
 /* ---- calls ---- */
@@ -141,7 +157,7 @@ static void judge_released(struct sim *sim, const struct task *task)
 {
     struct cleanup *cleanup = cleanup_of(sim, task->token);
     arl_ns now = process_now(task->process);
-    bool confirmed = cleanup->confirmed_at != 0;
+    bool confirmed = is_confirmed(cleanup);
     if (!is_healthy(task->process, cleanup))
         return;
     bool slow_leave = confirmed && cleanup->unanswered && now - cleanup->confirmed_at >= LEAVE_TIMEOUT;
@@ -182,5 +198,5 @@ void judge_call_ended(struct sim *sim, const struct task *task, enum arl_cause c
     cleanup->unowned = true;
     cleanup->last_user = last_user && task->stage != STAGE_RELEASING;
     make_due(process, cleanup);
-    sim->seen[SEEN_DROPPED_IN_GAP] |= cause == 0 && cleanup->confirmed_at != 0 && cleanup->due_in != 0;
+    sim->seen[SEEN_DROPPED_IN_GAP] |= cause == CAUSE_DROPPED && is_confirmed(cleanup) && is_rollback(cleanup);
 }

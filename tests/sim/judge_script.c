@@ -38,14 +38,16 @@ void judge_script_order(struct sim *sim, struct process *process, const struct a
     order->term_due = verb == ARL_WAIT;
     /* The engine has had no input since that script, so this command was ready before it. A script that is
      * written again takes turns with extensions, which are RENEWs too. */
-    if (verb == ARL_RELEASE || verb == ARL_LEAVE ? order->after_script
-                                                 : verb == ARL_RENEW && order->after_new_script)
+    bool overtaken =
+        (judge_is_release(verb) && order->after_script) || (verb == ARL_RENEW && order->after_new_script);
+    if (overtaken)
         sim_violation(sim, JUDGE_WIRE, "p%d: a script has overtaken a %s", process->index,
                       judge_verb_name(verb));
     if (verb != ARL_TRY)
         return;
     for (struct script *script = NULL; (script = next_open(sim, process, script)) != NULL;) {
-        if (is_to_write(script) && ledger_find(sim, command->token) >= script->next_token)
+        bool try_is_later = ledger_find(sim, command->token) >= script->next_token;
+        if (is_to_write(script) && try_is_later)
             sim_violation(sim, JUDGE_WIRE, "p%d: a later TRY has overtaken script %d", process->index,
                           index_of(sim, script));
     }
@@ -59,7 +61,8 @@ void judge_script_written(struct sim *sim, struct script *script, bool with_text
     /* Each NOSCRIPT needs a flush, or an error reply that ends the script that carried the text. */
     if (!is_to_write(script) || ++script->writes > FAULTS_MAX + SCRIPTS_MAX)
         sim_violation(sim, JUDGE_WIRE, "p%d: writes script %d again without cause", process->index, index);
-    if (!with_text && (order->texts_written >> script->number & 1) == 0)
+    bool text_was_written = order->texts_written >> script->number & 1;
+    if (!with_text && !text_was_written)
         sim_violation(sim, JUDGE_WIRE, "p%d: writes a digest before its text on this connection",
                       process->index);
     for (struct script *earlier = NULL; (earlier = next_open(sim, process, earlier)) != NULL;) {
@@ -124,7 +127,7 @@ void judge_script_event(struct sim *sim, struct script *script, enum arl_cause c
     int index = index_of(sim, script);
     NOTE(sim, "p%d: script %d ended, cause %d", script->process->index, index, (int)cause);
     bool unexecuted = cause == ARL_UNREACHABLE || cause == ARL_MOVED;
-    if (cause == ARL_DONE ? script->executions != 1 : unexecuted && script->executions != 0)
+    if ((cause == ARL_DONE && script->executions != 1) || (unexecuted && script->executions != 0))
         sim_violation(sim, JUDGE_BELIEF, "script %d ends with cause %d after %d executions", index,
                       (int)cause, script->executions);
     if (script->stage == SCRIPT_ENDED)

@@ -4,6 +4,8 @@
  * Earlier releases have no late ticks, and a relay replies in any order: neither is judged. */
 #include "sim.h"
 
+#define MIN_RENEWAL_TIMEOUT (200 * ARL_MS)
+
 static bool is_judged(const struct sim *sim, const struct process *process)
 {
     return process_runs_current(process) && sim->plan.wait_mode[process->index] != WAIT_BY_RELAY;
@@ -14,14 +16,15 @@ static arl_ns renewal_timeout(const struct sim *sim, const struct task *task)
 {
     arl_ns period =
         plan_protects(&sim->plan) ? arl_ns_min(task->options.ttl, sim->plan.grace) : task->options.ttl;
-    return arl_ns_max(period / 3, 200 * ARL_MS);
+    return arl_ns_max(period / 3, MIN_RENEWAL_TIMEOUT);
 }
 
 /* Returns the reply timeout, which is longer during a WAIT for slow replicas because the server is not at
  * fault. */
 static arl_ns reply_timeout(const struct sim *sim, const struct silence *silence)
 {
-    return sim->plan.reply_timeout + (silence->until_wait == 1 ? silence->extra_wait : 0);
+    bool awaits_replicas = silence->until_wait == 1;
+    return sim->plan.reply_timeout + (awaits_replicas ? silence->extra_wait : 0);
 }
 
 /* ---- what the engine writes and reads ---- */
@@ -75,14 +78,15 @@ void judge_silence_tick(struct sim *sim, struct process *process, arl_ns read_un
     silence->reply_timed_out = silence->must_time_out;
     for (int i = 0; i < sim->plan.tasks; i++) {
         const struct task *task = &process->tasks[i];
-        if (judge_valid_until(task) <= process_now(process))
+        if (!judge_has_valid_lease(task))
             continue;
         arl_ns timeout = renewal_timeout(sim, task);
         shortest = arl_ns_min(shortest, timeout);
+        bool awaits_renewal = renewal->request != 0 && renewal->token == task->token;
+        bool first_input_now = silence->drained_at != process_now(process);
         /* An earlier late tick, or another input at this instant, may have put off the holder's timer. A WAIT
          * adds to the timeout. */
-        if (renewal->request != 0 && renewal->token == task->token && !plan_protects(&sim->plan) &&
-            silence->drained_at != process_now(process))
+        if (awaits_renewal && !plan_protects(&sim->plan) && first_input_now)
             silence->must_time_out |=
                 read_until - arl_ns_max(renewal->sent_at, silence->since) >= timeout + silence->most_unread;
     }
@@ -98,7 +102,8 @@ bool judge_silence_reset(struct sim *sim, struct process *process)
         return false;
     /* A tick at the same instant has confirmed that all replies were read, but this input may have added a
      * holder. */
-    if (!silence->ticking && silence->ticked_at != process_now(process))
+    bool just_ticked = silence->ticked_at == process_now(process);
+    if (!silence->ticking && !just_ticked)
         sim_violation(sim, JUDGE_LIVENESS, "p%d: times out without a tick", process->index);
     else if (silence->ticking && !silence->may_time_out)
         sim_violation(sim, JUDGE_LIVENESS, "p%d: times out, but the server may have answered in time",
@@ -117,7 +122,9 @@ static void judge_silent_for(struct sim *sim, const struct process *process, boo
 {
     const struct silence *silence = &process->silence;
     arl_ns now = process_now(process), reported = arl_silent_for(process->engine, now);
-    arl_ns least = 0, most = to_write && process->open_scripts > 0 ? 0 : now;
+    /* While a script waits to be written, the server is not at fault. */
+    bool script_may_be_unwritten = to_write && process->open_scripts > 0;
+    arl_ns least = 0, most = script_may_be_unwritten ? 0 : now;
     if (!silence->connected) {
         least = most = ARL_NEVER;
     } else if (silence->unanswered > 0) {

@@ -51,8 +51,10 @@ int judge_lookup_began(struct sim *sim, struct process *process, bool by_loop)
 void judge_lookup_answered(struct sim *sim, struct process *process, int order, bool same_server)
 {
     struct stall_record *record = &process->stall;
-    sim->seen[SEEN_OUTDATED_LOOKUP] |= order < record->newest_answer && same_server == record->has_moved;
-    if (order < record->newest_answer)
+    bool outdated = order < record->newest_answer;
+    bool contradicts = same_server == record->has_moved;
+    sim->seen[SEEN_OUTDATED_LOOKUP] |= outdated && contradicts;
+    if (outdated)
         return;
     note_exclusions(sim, process);
     record->newest_answer = order;

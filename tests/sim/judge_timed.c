@@ -8,18 +8,24 @@
 #define HEARTBEAT_WITHIN (5100 * ARL_MS)
 #define LAST_ATTEMPT_WITHIN (40 * ARL_MS)
 #define EXTENSION_SEEN_IN (120 * ARL_MS) /* An extension this long before the limit must be noticed. */
+#define CALM_BEFORE (2 * ARL_SECOND)     /* The effects of a fault may last this long. */
 
 static bool is_timed(const struct task *task)
 {
     return process_runs_current(task->process) && !task->options.renewed;
 }
 
+/* Returns whether the schedule has no renewed locks. */
+static bool all_timed(const struct sim *sim)
+{
+    return sim->plan.timed == 100;
+}
+
 /* Returns whether commands have been answered promptly since well before `since`. Reaction times are
  * checked only then. */
 static bool is_prompt(const struct sim *sim, const struct process *process, arl_ns since)
 {
-    since -= 2 * ARL_SECOND;
-    return sim->plan.outside_only && judge_is_undisturbed(sim, process, since);
+    return sim->plan.outside_only && judge_is_undisturbed(sim, process, since - CALM_BEFORE);
 }
 
 /* Returns whether the task's key has been free, and replies have been prompt, since that time. */
@@ -34,7 +40,7 @@ void judge_check_written(struct sim *sim, const struct server_command *command)
 {
     const struct task *task = judge_valid_holder(sim, command->token);
     /* The first check may top up a lease that the queue has granted. */
-    if (task != NULL && is_timed(task) && task->topped_up && !task->extending && command->ttl > ARL_MS)
+    if (task != NULL && is_timed(task) && task->topped_up && !task->extending && command->ttl > KEEP_TTL)
         sim_violation(sim, JUDGE_WIRE, "a check lengthens token %u", command->token);
 }
 
@@ -44,9 +50,11 @@ void judge_checked(struct sim *sim, const struct process *process, const struct 
     if (task == NULL || message->answer.outcome != ARL_EXECUTED)
         return;
     arl_ns ttl = message->answer.value * ARL_MS, until = judge_valid_until(task);
-    task->topped_up |= message->command.ttl == ARL_MS;
-    if (until > process_now(process) + ttl ||
-        until < arl_ns_min(message->local_at + ttl / 100 * 99 - 2 * ARL_MS, task->ends_at))
+    task->topped_up |= message->command.ttl == KEEP_TTL;
+    arl_ns ttl_less_margin = ttl / 100 * 99 - 2 * ARL_MS;
+    bool outlasts_key = until > process_now(process) + ttl;
+    bool ends_early = until < arl_ns_min(message->local_at + ttl_less_margin, task->ends_at);
+    if (outlasts_key || ends_early)
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: its lease does not follow a TTL of %lld ms", process->index,
                       task->index, (long long)message->answer.value);
 }
@@ -62,7 +70,8 @@ void judge_timed_holder(struct sim *sim, const struct task *task)
 void judge_timed_grant(struct sim *sim, const struct task *task)
 {
     struct token *token = ledger_token(&sim->ledger, task->token);
-    if (token->granted && is_timed(task))
+    bool is_hand_off = token->granted;
+    if (is_hand_off && is_timed(task))
         sim_violation(sim, JUDGE_BELIEF, "token %u is handed to a timed lock without asking the server",
                       task->token);
     token->granted = true;
@@ -84,7 +93,7 @@ static void judge_giving_up(struct sim *sim, const struct task *task)
 {
     arl_ns since =
         task->options.limit == ARL_LIMIT_NONBLOCKING ? task->asked_at - 1 : sim->now - LAST_ATTEMPT_WITHIN;
-    if (sim->plan.timed == 100 && task->options.limit != ARL_LIMIT_RETRIES && was_available(sim, task, since))
+    if (all_timed(sim) && task->options.limit != ARL_LIMIT_RETRIES && was_available(sim, task, since))
         sim_violation(sim, JUDGE_LIVENESS, "p%d.%d: gives up, but k%d is free", task->process->index,
                       task->index, task->key);
 }
@@ -104,7 +113,7 @@ void judge_timed_event(struct sim *sim, const struct task *task, const struct ar
 {
     if (event->kind == ARL_EVENT_EXTENDED && event->cause == ARL_DONE)
         judge_addition(sim, task);
-    else if (is_timed(task) && event->cause == ARL_LOST && event->reason < ARL_DELETED)
+    else if (is_timed(task) && event->cause == ARL_LOST && !judge_server_denied(event->reason))
         judge_limit(sim, task);
     else if (is_timed(task) && event->cause == ARL_GAVE_UP)
         judge_giving_up(sim, task);
@@ -113,7 +122,7 @@ void judge_timed_event(struct sim *sim, const struct task *task, const struct ar
 void judge_watchers(struct sim *sim, int key)
 {
     const struct server_key *queue = &sim->server.keys[key];
-    if (!sim->plan.outside_only || sim->plan.timed < 100 || sim->plan.mixed || sim->server.shared_queue)
+    if (!sim->plan.outside_only || !all_timed(sim) || sim->plan.mixed || sim->server.shared_queue)
         return;
     for (int i = 0; i < queue->count && i < sim->server.watchers; i++) {
         struct token *token = ledger_token(&sim->ledger, queue->entries[i].token);
@@ -158,16 +167,16 @@ void judge_deleted(struct sim *sim, int key)
     /* If some locks are renewed, waiters learn of a timed holder only if their queue has granted it the
      * key. */
     const struct server_key *held = &sim->server.keys[key];
-    if (sim->plan.timed < 100 &&
-        !(held->token != LEDGER_NOBODY && held->timed && held->by_queue && held->count > 0))
+    bool was_announced = held->token != LEDGER_NOBODY && held->timed && held->by_queue && held->count > 0;
+    if (!all_timed(sim) && !was_announced)
         return;
     /* If the network has dropped that push, they learn of it with their next heartbeat. */
-    bool needs_push = sim->plan.timed < 100 || sim->server.watchers < sim->plan.processes;
+    bool needs_push = !all_timed(sim) || sim->server.watchers < sim->plan.processes;
     if (needs_push && sim->records[key].disturbed > sim->now - HEARTBEAT_WITHIN)
         return;
     /* The same holds if a timed holder has bypassed the queue, which then does not announce its timed
      * successors. */
-    if (sim->plan.timed < 100 && sim->now < sim->records[key].unannounced_until)
+    if (!all_timed(sim) && sim->now < sim->records[key].unannounced_until)
         return;
     sim->seen[SEEN_DEL_IN_LONG_QUEUE] |= sim->plan.outside_only && held->count > sim->server.watchers;
     sim->records[key].deleted.fire = on_deleted;

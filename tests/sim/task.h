@@ -71,6 +71,12 @@ struct task {
     struct rescue_record rescue;
 };
 
+/* Returns whether the task's acquire has not returned yet. */
+static inline bool task_is_acquiring(const struct task *task)
+{
+    return task->stage == STAGE_WAITING || task->stage == STAGE_GRANTED;
+}
+
 void task_start(struct sim *sim, struct process *process, struct task *task, int index);
 
 /* Resets a task whose process has died. */
