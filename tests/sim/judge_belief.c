@@ -109,9 +109,10 @@ static bool should_know(const struct sim *sim, const struct process *process, in
 static void judge_task(struct sim *sim, const struct process *process, struct task *task)
 {
     if (!agrees(task))
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: is in stage %d, but its handle is in state %d",
-                      process->index, task->index, (int)task->stage,
-                      task->handle != NULL ? (int)task->process->core->state(task->handle) : -1);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: is in stage %s, but its handle is in state %s",
+                      process->index, task->index, task_stage_name(task->stage),
+                      task->handle != NULL ? judge_state_name(task->process->core->state(task->handle))
+                                           : "none");
     if (judge_has_lease(task))
         judge_limit_holder(sim, task);
     if (!judge_has_valid_lease(task))
@@ -230,11 +231,11 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended a second time", process, task->index);
     bool cause_fits_stage = task->stage == STAGE_HELD ? lost : !lost;
     if (!cause_fits_stage && event->cause != ARL_CLOSED)
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %d in stage %d", process, task->index,
-                      (int)event->cause, (int)task->stage);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %s in stage %s", process, task->index,
+                      judge_cause_name(event->cause), task_stage_name(task->stage));
     if (needs_reason != (event->reason != 0))
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %d, which does not fit reason %d", process,
-                      task->index, (int)event->cause, (int)event->reason);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ended with cause %s, which does not fit reason %s", process,
+                      task->index, judge_cause_name(event->cause), judge_reason_name(event->reason));
     if (lost && sim->plan.safe && judge_server_denied(event->reason) &&
         sim->server.keys[task->key].token == task->token)
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: is told that it has lost k%d, which still has its token %u",
@@ -243,9 +244,9 @@ void judge_event(struct sim *sim, const struct task *task, const struct arl_even
         sim_violation(sim, JUDGE_BELIEF, "p%d.%d: has released token %u, but is told that it was lost",
                       process, task->index, task->token);
     if (!may_end(sim, task, event->cause))
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: has wait limit %d, but ended with cause %d after %lld ms",
-                      process, task->index, (int)task->options.limit, (int)event->cause,
-                      (long long)((sim->now - task->asked_at) / ARL_MS));
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: has wait limit %s, but ended with cause %s after %lld ms",
+                      process, task->index, judge_limit_name(task->options.limit),
+                      judge_cause_name(event->cause), (long long)((sim->now - task->asked_at) / ARL_MS));
     if (lost && task->token != LEDGER_NOBODY)
         ledger_token(&sim->ledger, task->token)->lost = true;
 }

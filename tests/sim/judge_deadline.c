@@ -281,8 +281,8 @@ void judge_wait_ended(struct sim *sim, const struct task *task, enum arl_cause c
                       task->process->index, task->index, task->key);
     bool in_first_attempt = !wait->maybe_taken && !wait->maybe_failed;
     if (in_first_attempt && !may_time_out(sim, task))
-        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ends with cause %d during its first attempt",
-                      task->process->index, task->index, (int)cause);
+        sim_violation(sim, JUDGE_BELIEF, "p%d.%d: ends with cause %s during its first attempt",
+                      task->process->index, task->index, judge_cause_name(cause));
     if (!wait->applies)
         judge_silent_server(sim, task);
     sim->seen[SEEN_FIRST_ATTEMPT_TIMEOUT] |= in_first_attempt;

@@ -69,8 +69,8 @@ void judge_limit_event(struct sim *sim, const struct task *task, const struct ar
     if (event->reason == ARL_TTL_ELAPSED)
         judge_limit_reached(sim, task);
     else if (task->reaches_limit && !judge_server_denied(event->reason))
-        sim_violation(sim, JUDGE_BELIEF, "token %u has reached its time limit, but is lost for reason %d",
-                      task->token, (int)event->reason);
+        sim_violation(sim, JUDGE_BELIEF, "token %u has reached its time limit, but is lost for reason %s",
+                      task->token, judge_reason_name(event->reason));
     else if (sim->plan.calm)
         sim_violation(sim, JUDGE_LIVENESS, "token %u is lost, but nothing has failed", task->token);
 }

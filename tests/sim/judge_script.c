@@ -125,16 +125,16 @@ void judge_scripts_unreachable(struct sim *sim, struct process *process, arl_ns 
 void judge_script_event(struct sim *sim, struct script *script, enum arl_cause cause)
 {
     int index = index_of(sim, script);
-    NOTE(sim, "p%d: script %d ended, cause %d", script->process->index, index, (int)cause);
+    NOTE(sim, "p%d: script %d ended, cause %s", script->process->index, index, judge_cause_name(cause));
     bool unexecuted = cause == ARL_UNREACHABLE || cause == ARL_MOVED;
     if ((cause == ARL_DONE && script->executions != 1) || (unexecuted && script->executions != 0))
-        sim_violation(sim, JUDGE_BELIEF, "script %d ends with cause %d after %d executions", index,
-                      (int)cause, script->executions);
+        sim_violation(sim, JUDGE_BELIEF, "script %d ends with cause %s after %d executions", index,
+                      judge_cause_name(cause), script->executions);
     if (script->stage == SCRIPT_ENDED)
         sim_violation(sim, JUDGE_BELIEF, "script %d ends a second time", index);
     else if (script->stage != SCRIPT_DECIDED || cause != script->cause)
-        sim_violation(sim, JUDGE_BELIEF, "script %d ends with cause %d, not %d", index, (int)cause,
-                      (int)script->cause);
+        sim_violation(sim, JUDGE_BELIEF, "script %d ends with cause %s, not %s", index,
+                      judge_cause_name(cause), judge_cause_name(script->cause));
     script->process->open_scripts -= script->stage != SCRIPT_ENDED;
     script->stage = SCRIPT_ENDED;
     script->cause = cause;

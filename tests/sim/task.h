@@ -77,6 +77,8 @@ static inline bool task_is_acquiring(const struct task *task)
     return task->stage == STAGE_WAITING || task->stage == STAGE_GRANTED;
 }
 
+const char *task_stage_name(enum stage stage);
+
 void task_start(struct sim *sim, struct process *process, struct task *task, int index);
 
 /* Resets a task whose process has died. */
