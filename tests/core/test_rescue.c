@@ -216,7 +216,8 @@ static struct arl_handle *hold_without_a_connection(int stall_limit_ms)
 
 static void look_up(bool by_loop, bool same_server)
 {
-    arl_lookup_answered(world.engine, arl_lookup_began(world.engine, by_loop, world.now), same_server);
+    arl_lookup_answered(world.engine, arl_lookup_began(world.engine, by_loop, world.now), same_server,
+                        world.now);
 }
 
 static void expect_loss(struct arl_handle *handle, enum arl_rescue_failure failure)
@@ -280,7 +281,7 @@ static void the_newest_lookup_decides(void **state)
     hold_without_a_connection(60000);
     const uint64_t older = arl_lookup_began(world.engine, false, world.now);
     look_up(true, false);
-    arl_lookup_answered(world.engine, older, true);
+    arl_lookup_answered(world.engine, older, true, world.now);
     expect_attempts(HEALTHY, 7000, "");
     look_up(true, true);
     expect_attempts(HEALTHY, 9000, "7398 t1 10000");
@@ -293,8 +294,30 @@ static void a_connection_outdates_earlier_lookups(void **state)
     look_up(true, false);
     const uint64_t pending = arl_lookup_began(world.engine, false, world.now);
     arl_connected(world.engine, LISTENER, world.now);
-    arl_lookup_answered(world.engine, pending, false);
+    arl_lookup_answered(world.engine, pending, false, world.now);
     expect_attempts(HEALTHY, 7000, "6564 t1 10000");
+}
+
+static void a_server_that_the_loop_still_uses_was_not_left(void **state)
+{
+    (void)state;
+    world_hold(&world, &want, "A");
+    look_up(false, false);
+    world_run(&world, 4000);
+    world_answer(&world, ARL_KEY_OURS);
+    world.now = time_of(11000);
+    assert_true(arl_claim_rescue(world.engine, world.now) <= world.now);
+}
+
+static void the_reply_to_an_earlier_command_undoes_no_move(void **state)
+{
+    (void)state;
+    world_hold(&world, &want, "A");
+    world_run(&world, 4000);
+    look_up(false, false);
+    world_answer(&world, ARL_KEY_OURS);
+    world.now = time_of(11000);
+    assert_true(arl_claim_rescue(world.engine, world.now) > world.now);
 }
 
 /* ---- the reason for a loss ---- */
@@ -427,6 +450,8 @@ int main(void)
         TEST(a_move_stops_rescues_at_once),
         TEST(the_newest_lookup_decides),
         TEST(a_connection_outdates_earlier_lookups),
+        TEST(a_server_that_the_loop_still_uses_was_not_left),
+        TEST(the_reply_to_an_earlier_command_undoes_no_move),
         TEST(a_loss_has_the_latest_failure),
         TEST(a_failure_before_a_renewal_explains_no_loss),
         TEST(an_attempt_that_outlasts_the_lease_has_had_no_reply),

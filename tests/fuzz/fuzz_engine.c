@@ -238,7 +238,7 @@ static void rescue(struct owner *owner, unsigned lot)
     owner->now += lot / 4 * (lot % 2 ? 150 : 5) * ARL_MS;
     if (lot % 16 == 15) { /* the answer is to this lookup, or to the one before it */
         const uint64_t lookup = arl_lookup_began(owner->engine, lot & 16, owner->now);
-        arl_lookup_answered(owner->engine, lookup - (lot & 32 ? 1 : 0), lot & 64);
+        arl_lookup_answered(owner->engine, lookup - (lot & 32 ? 1 : 0), lot & 64, owner->now);
     } else if (owner->rescued_count > 0) {
         const struct arl_command *command = &owner->rescued[--owner->rescued_count];
         (void)arl_renewed(owner->engine, command, ARL_EXECUTED, command->verb == ARL_CHECK ? 5000 : 1,

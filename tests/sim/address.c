@@ -22,7 +22,7 @@ static void on_answer(struct sim *sim, struct alarm *alarm)
     NOTE(sim, "p%d: its lookup %d leads to %s server", process->index, lookup->order,
          lookup->same_server ? "the same" : "another");
     judge_lookup_answered(sim, process, lookup->order, lookup->same_server);
-    arl_lookup_answered(process->engine, lookup->number, lookup->same_server);
+    arl_lookup_answered(process->engine, lookup->number, lookup->same_server, process_now(process));
 }
 
 static struct lookup *unused_lookup(struct address *address)
@@ -40,7 +40,9 @@ void address_look_up(struct sim *sim, struct process *process, enum owner thread
     if (!process_runs_current(process) || lookup == NULL)
         return;
     int server = thread == OWNER_LOOP || sim->plan.failover ? process->primary : sim->latest_primary;
-    lookup->same_server = server == process->address.server && !is_cut_off_by(sim, process, CUT_OFF_MOVED);
+    bool names_another =
+        is_cut_off_by(sim, process, CUT_OFF_MOVED) || is_cut_off_by(sim, process, CUT_OFF_ROTATED);
+    lookup->same_server = server == process->address.server && !names_another;
     lookup->order = judge_lookup_began(sim, process, thread == OWNER_LOOP);
     lookup->number = arl_lookup_began(process->engine, thread == OWNER_LOOP, process_now(process));
     NOTE(sim, "p%d: its %s begins lookup %d", process->index, thread == OWNER_LOOP ? "loop" : "watchdog",
@@ -78,9 +80,23 @@ static bool makes_calls(const struct sim *sim, const struct process *process)
            (is_cut_off_by(sim, process, CUT_OFF_SILENT) && process->address.sentinel_replies);
 }
 
+/* The watchdog thread looks the name up while the loop is blocked, and the next call may need a rescue. */
+static void stall_again(struct sim *sim, struct process *process)
+{
+    const arl_ns ttl = sim->plan.ttl;
+    if (dice_chance(&sim->dice, 50))
+        process_stall(sim, process, dice_between(&sim->dice, ttl / 4, ttl * 2 / 3));
+    else
+        process_keep_gil(sim, process, dice_between(&sim->dice, ttl / 2, ttl * 3 / 2));
+    agenda_set(&sim->agenda, &process->address.call,
+               process->stalled_until + dice_between(&sim->dice, 1, ttl));
+}
+
 static void on_call(struct sim *sim, struct alarm *alarm)
 {
     struct process *process = ALARM_OF(alarm, struct process, address.call);
+    if (is_cut_off_by(sim, process, CUT_OFF_ROTATED))
+        stall_again(sim, process);
     if (!makes_calls(sim, process))
         return;
     process_keep_gil(sim, process, dice_between(&sim->dice, sim->plan.ttl / 10, sim->plan.ttl / 2));
@@ -101,7 +117,8 @@ static void begin_calls(struct sim *sim, struct process *process)
 void address_cut_off(struct sim *sim, struct process *process)
 {
     static const char *const effects[CUT_OFFS] = {"its address moves", "its lookups get no answer",
-                                                  "its calls make connection attempts time out"};
+                                                  "its calls make connection attempts time out",
+                                                  "its name lists other addresses, but its connection stays"};
     struct address *address = &process->address;
     const arl_ns duration = plan_stall(&sim->plan, &sim->dice);
     address->cut_off = (enum cut_off)dice_below(&sim->dice, CUT_OFFS);
@@ -111,14 +128,15 @@ void address_cut_off(struct sim *sim, struct process *process)
          (long long)(duration / ARL_MS));
     process_disturb(process, address->cut_off_until);
     process->watchdog.hindered = true;
-    if (makes_calls(sim, process))
+    const bool keeps_connection = address->cut_off == CUT_OFF_ROTATED;
+    if (makes_calls(sim, process) || keeps_connection)
         begin_calls(sim, process);
     else if (dice_chance(&sim->dice, 25))
         process_stall(sim, process, plan_stall(&sim->plan, &sim->dice));
     else if (dice_chance(&sim->dice, 25))
         process_keep_gil(sim, process, plan_stall(&sim->plan, &sim->dice));
     (void)watchdog_disconnect(sim, process);
-    if (dice_chance(&sim->dice, 80))
+    if (!keeps_connection && dice_chance(&sim->dice, 80))
         process_disconnect(sim, process);
 }
 

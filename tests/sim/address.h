@@ -10,9 +10,10 @@
 
 /* These keep the loop and the watchdog thread from connecting, although the server is reachable. */
 enum cut_off {
-    CUT_OFF_MOVED,  /* The address leads to a host that does not respond. */
-    CUT_OFF_SILENT, /* The resolver or the sentinels do not respond. */
-    CUT_OFF_BUSY,   /* The loop runs only between calls that keep the GIL, so that its attempts time out. */
+    CUT_OFF_MOVED,   /* The address leads to a host that does not respond. */
+    CUT_OFF_SILENT,  /* The resolver or the sentinels do not respond. */
+    CUT_OFF_BUSY,    /* The loop runs only between calls that keep the GIL, so that its attempts time out. */
+    CUT_OFF_ROTATED, /* Lookups name other addresses of its server, but its connection is not broken. */
     CUT_OFFS
 };
 

@@ -23,6 +23,7 @@ const char *coverage_name(enum seen seen)
         [SEEN_RESCUE_RETRY] = "the rescue thread repeats an attempt",
         [SEEN_RESCUE_IN_SERIES] =
             "the rescue thread renews a lease after stalls that add up to its stall_limit",
+        [SEEN_MOVE_UNDONE] = "a loop still uses a server that a lookup has not found",
         [SEEN_MOVE_WHILE_RUNNING] = "a process finds that its address has moved while its loop runs",
         [SEEN_MOVE_IN_STALL] = "a process finds that its address has moved during a stall",
         [SEEN_OUTDATED_LOOKUP] = "a late answer to a lookup contradicts a newer one",

@@ -37,6 +37,16 @@ void judge_sign_of_life(struct sim *sim, struct process *process)
     process->stall.ran_at = process_now(process);
 }
 
+void judge_stall_replied(struct sim *sim, struct process *process, const struct message *message)
+{
+    struct stall_record *record = &process->stall;
+    judge_sign_of_life(sim, process);
+    bool still_uses_server = message->answer.outcome == ARL_EXECUTED && !message->redirected &&
+                             message->local_at > record->answered_at;
+    sim->seen[SEEN_MOVE_UNDONE] |= record->has_moved && still_uses_server;
+    record->has_moved &= !still_uses_server;
+}
+
 int judge_lookup_began(struct sim *sim, struct process *process, bool by_loop)
 {
     struct stall_record *record = &process->stall;
@@ -58,6 +68,7 @@ void judge_lookup_answered(struct sim *sim, struct process *process, int order, 
         return;
     note_exclusions(sim, process);
     record->newest_answer = order;
+    record->answered_at = process_now(process);
     record->has_moved = !same_server;
     record->searching_since = same_server ? ARL_NEVER : record->searching_since;
     if (!same_server)

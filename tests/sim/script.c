@@ -72,6 +72,7 @@ void script_write(struct sim *sim, struct process *process, const struct arl_com
     }
     const struct message message = {
         .request = command->request,
+        .local_at = command->sent_at,
         .script = script,
         .command = {.verb = ARL_SCRIPT, .with_text = command->with_text, .script = script->number}};
     NOTE(sim, "p%d: writes script %d%s", process->index, (int)(script - sim->scripts.all),

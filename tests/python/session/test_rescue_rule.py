@@ -36,7 +36,7 @@ def form(request, own_server):
 class Resolver:
     """Answers for `name` with `hosts`, or not at all while that is None."""
 
-    name = NAME
+    name, lookups = NAME, 0
 
     def __init__(self):
         self.hosts, self.closed, self._real = [HOST], threading.Event(), socket.getaddrinfo
@@ -44,6 +44,7 @@ class Resolver:
     def getaddrinfo(self, host, *arguments, **options):
         if host != self.name:
             return self._real(host, *arguments, **options)
+        self.lookups += 1
         if self.hosts is None:
             self.closed.wait()
         if self.hosts == "try again":
@@ -128,6 +129,21 @@ async def test_a_library_that_needs_the_name_for_tls(form, tls_server, resolver,
     monkeypatch.undo()
     with contextlib.suppress(LockLostError):
         await done(lock.release())
+
+
+def test_a_name_that_rotates_its_addresses_while_the_connection_works(own_server, resolver):
+    async def main(_):
+        lock = await held(client := form.client(host=NAME), lease=2)
+        resolver.hosts, lookups = [OTHER_HOST], resolver.lookups
+        eventually(
+            lambda: resolver.lookups > lookups + 1
+        )  # blocks until the watchdog thread has had an answer
+        renewals = stats(client)["renewals"]
+        await aeventually(lambda: stats(client)["renewals"] > renewals + 1)
+        keep_gil(2 * STALL)
+        await lock.release()
+
+    (form := Form(False, own_server)).run(main)
 
 
 def test_an_address_that_moves_while_the_loop_is_blocked(own_server, resolver, silent_host):
