@@ -53,7 +53,7 @@ def test_renewals_come_at_a_third_of_ex(run: Run, any_server: Server, key: str) 
 def test_nothing_is_renewed_after_the_release(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         for _ in range(20):
-            async with Redisson(redis, key=key, ex=0.06):
+            async with Redisson(redis, key=key, ex=0.06, stall_limit=0):  # another thread could be late
                 await asyncio.sleep(0.021)
         await asyncio.sleep(0.2)
 

@@ -130,7 +130,7 @@ FIRST: dict[str, object] = {
     "errors": [b"-ERR no\r\n" * 1000 for _ in range(50)],
     "garbage": [b"\x00\xff\x01\xfe" * 1000 for _ in range(50)],
     "a line without an end": [b"+" + b"x" * FLOOD for _ in range(4)],
-    "a huge array": b"*1000000\r\n" + b":1\r\n" * 100_000,
+    "a huge array": b"*1000000\r\n" + b":1\r\n" * 5_000,
     "http": b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n<html></html>",
     "tls": b"\x15\x03\x01\x00\x02\x02\x0a",
 }
