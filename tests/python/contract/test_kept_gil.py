@@ -109,6 +109,7 @@ async def test_stall_limit_applies(scenes):
     for scene, holder in zip(scenes, holders, strict=True):
         assert scene.counts("standby_renewals") > (0,)
         await scene.leave_after_loss(holder)
+        assert scene.counts("lost") == (1,)  # a Redisson does not raise
 
 
 @slow

@@ -82,7 +82,7 @@ async def test_timeout_ends_the_lock(scene):
 @pytest.mark.wall_clock
 async def test_renew_keeps_a_lock_with_a_timeout(scene):
     holder = await scene.holder(lease=None, timeout=1, renew=True).entered()
-    await until(lambda: sum(scene.counts("renewals", "standby_renewals", "lost")))
+    await asyncio.sleep(1.2)
     assert scene.counts("lost") == (0,)
     await holder.leave()
 
