@@ -25,15 +25,17 @@ def primary_client(
         addresses: The sentinels. They share the primary's timeouts and TLS options, but not its credentials.
         service: The name under which they monitor the primary.
         url: The primary's settings as a redis:// or rediss:// URL, whose address is ignored.
-        defaults: The options that apply unless the URL has them.
+        defaults: The protocol and the timeouts, which apply to both unless the URL has others.
     """
     options = {**defaults, **parse_url(url.geturl()), "ssl": url.scheme == "rediss"}
     for name in "host", "port", "connection_class":
         options.pop(name, None)
-    shared = {name: value for name, value in options.items() if name.startswith("ssl") or name in defaults}
+    tls_and_defaults = {
+        name: value for name, value in options.items() if name.startswith("ssl") or name in defaults
+    }
     credentials = {name: options.pop(option, None) for option, name in CREDENTIAL_OPTIONS.items()}
     # Without retries, the next sentinel is asked as soon as one has failed.
-    manager = Sentinel(addresses, sentinel_kwargs=shared | credentials | {"retry": None})
+    manager = Sentinel(addresses, sentinel_kwargs=tls_and_defaults | credentials | {"retry": None})
     client: Redis = manager.master_for(service, **options)  # type: ignore[arg-type]
     return client
 

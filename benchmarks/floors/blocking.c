@@ -53,13 +53,15 @@ static void call(redisContext *server, int count, const char **words, int place,
         check(server, words, number);
 }
 
-static struct name *make_names(const char *key, long depth)
+/* Returns `count` names. Several are told apart by a number. */
+static struct name *make_names(const char *key, long count)
 {
-    struct name *names = calloc((size_t)depth, sizeof(*names));
+    struct name *names = calloc((size_t)count, sizeof(*names));
+    const int room_for_key = (int)(sizeof(names->queue) - sizeof(":arl-queue"));
 
-    for (long i = 0; names && i < depth; i++) {
-        snprintf(names[i].key, sizeof(names[i].key), depth == 1 ? "%s" : "%s%ld", key, i);
-        snprintf(names[i].queue, sizeof(names[i].queue), "%.240s:arl-queue", names[i].key);
+    for (long i = 0; names && i < count; i++) {
+        snprintf(names[i].key, sizeof(names[i].key), count == 1 ? "%s" : "%s%ld", key, i);
+        snprintf(names[i].queue, sizeof(names[i].queue), "%.*s:arl-queue", room_for_key, names[i].key);
     }
     return names;
 }

@@ -181,7 +181,8 @@ static void restart_and_promote(struct sim *sim, struct host *host)
     host->node.is_primary = true;
     /* This is the worst case, because creating a backlog for the first replica would change the ID. */
     host->node.has_backlog = true;
-    sim->seen[SEEN_SAME_ID] |= host->node.term.of.id == host->node.is.id;
+    bool term_has_same_id = host->node.term.of.id == host->node.is.id;
+    sim->seen[SEEN_SAME_ID] |= term_has_same_id;
 }
 
 static void make_primary(struct sim *sim, struct host *host)
