@@ -234,6 +234,7 @@ static PyObject *construct_cached(PyObject *type, PyObject *const *args, size_t 
     return lock;
 }
 
+/* Each class registers separately, because tp_vectorcall is not inherited. */
 PyObject *lock_cache_constructor(PyObject *module, PyObject *type)
 {
     struct module_state *state = PyModule_GetState(module);
