@@ -9,6 +9,7 @@ import time
 import pytest
 import redis.asyncio
 from support import fixtures, gil
+from support.clusters import call
 from support.exclusion import assert_exclusive
 from support.forms import Form, done, in_form
 from support.gil import keep_gil, needs_gil
@@ -146,6 +147,31 @@ def test_a_name_that_rotates_its_addresses_while_the_connection_works(own_server
     (form := Form(False, own_server)).run(main)
 
 
+def test_an_answer_that_comes_when_the_loop_runs_again_with_its_connection(own_server, resolver, monkeypatch):
+    may_answer, has_answered, resolve = threading.Event(), threading.Event(), resolver.getaddrinfo
+
+    def answer_late(*arguments, **options):
+        resolver.lookups += 1
+        may_answer.wait()
+        has_answered.set()
+        return resolve(*arguments, **options)
+
+    async def main(_):
+        lock = await held(client := form.client(host=NAME), lease=2)
+        resolver.hosts, lookups, renewals = [OTHER_HOST], resolver.lookups, stats(client)["renewals"]
+        monkeypatch.setattr(socket, "getaddrinfo", answer_late)
+        eventually(lambda: resolver.lookups > lookups)  # blocks until the watchdog thread asks
+        await aeventually(lambda: stats(client)["renewals"] > renewals)
+        await asyncio.sleep(0.05)
+        may_answer.set()
+        await aeventually(has_answered.is_set)
+        await asyncio.sleep(0.05)
+        keep_gil(2 * STALL)
+        await lock.release()
+
+    (form := Form(False, own_server)).run(main)
+
+
 def test_an_address_that_moves_while_the_loop_is_blocked(own_server, resolver, silent_host):
     async def main(_):
         lock = await held(client := form.client(host=NAME))
@@ -261,7 +287,9 @@ async def test_sentinels_that_have_stopped_count_as_one_stall(form, own_server):
     await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
 
 
-@pytest.mark.parametrize("primary", ["address", "name", "name with a silent resolver"])
+@pytest.mark.parametrize(
+    "primary", ["address", "name", "name with a silent resolver", "name that moves", "removed"]
+)
 @in_form
 async def test_slow_lookups_do_not_count_while_the_subscribed_sentinel_replies(
     form, own_server, resolver, monkeypatch, primary
@@ -269,10 +297,13 @@ async def test_slow_lookups_do_not_count_while_the_subscribed_sentinel_replies(
     async def time_out(*_):
         raise redis.TimeoutError
 
+    async def refuse(*_):
+        raise redis.AuthenticationError
+
     async def report_name(*_):
         return NAME, own_server.port
 
-    if primary != "address":
+    if primary.startswith("name"):
         monkeypatch.setattr(SentinelRoute, "_query_primary", report_name)
     with sentinel_of(own_server) as sentinel:
         client = (
@@ -284,7 +315,17 @@ async def test_slow_lookups_do_not_count_while_the_subscribed_sentinel_replies(
                 each["cmd"] == "ping" and each["sub"] == "2" for each in sentinel.admin().client_list()
             )
         )
+        if primary == "removed":
+            call(sentinel, "SENTINEL REMOVE main")
+            return await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
         monkeypatch.setattr(SentinelRoute, "_query_primary", time_out)
+        if primary == "name that moves":
+            monkeypatch.setattr(SentinelRoute, "_query_primary", refuse)
+            resolver.hosts = [OTHER_HOST]
+            disconnect(own_server)
+            await aeventually(lambda: not lock.is_locked())
+            assert "no longer led" in await loss_of(lock)
+            return None
         if primary == "name with a silent resolver":
             resolver.hosts = None
             return await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
