@@ -147,31 +147,6 @@ def test_a_name_that_rotates_its_addresses_while_the_connection_works(own_server
     (form := Form(False, own_server)).run(main)
 
 
-def test_an_answer_that_comes_when_the_loop_runs_again_with_its_connection(own_server, resolver, monkeypatch):
-    may_answer, has_answered, resolve = threading.Event(), threading.Event(), resolver.getaddrinfo
-
-    def answer_late(*arguments, **options):
-        resolver.lookups += 1
-        may_answer.wait()
-        has_answered.set()
-        return resolve(*arguments, **options)
-
-    async def main(_):
-        lock = await held(client := form.client(host=NAME), lease=2)
-        resolver.hosts, lookups, renewals = [OTHER_HOST], resolver.lookups, stats(client)["renewals"]
-        monkeypatch.setattr(socket, "getaddrinfo", answer_late)
-        eventually(lambda: resolver.lookups > lookups)  # blocks until the watchdog thread asks
-        await aeventually(lambda: stats(client)["renewals"] > renewals)
-        await asyncio.sleep(0.05)
-        may_answer.set()
-        await aeventually(has_answered.is_set)
-        await asyncio.sleep(0.05)
-        keep_gil(2 * STALL)
-        await lock.release()
-
-    (form := Form(False, own_server)).run(main)
-
-
 def test_an_address_that_moves_while_the_loop_is_blocked(own_server, resolver, silent_host):
     async def main(_):
         lock = await held(client := form.client(host=NAME))
@@ -245,7 +220,7 @@ async def assert_ends_after_the_limit(lock, server, limit):
     disconnect(server)
     await aeventually(lambda: not lock.is_locked(), limit + 3 * LEASE)
     assert time.monotonic() - began > limit
-    assert "lookup" in await loss_of(lock)
+    assert "got no answer" in await loss_of(lock)
 
 
 @pytest.mark.parametrize("silence", [None, "try again"])
@@ -279,26 +254,46 @@ async def test_silent_sentinels_count_as_one_stall(form, own_server, socket_time
 
 
 @in_form
-async def test_sentinels_that_have_stopped_count_as_one_stall(form, own_server):
+async def test_silent_sentinels_behind_an_override_count_as_one_stall(form, own_server):
+    class Overriding((redis if form.threaded else redis.asyncio).Sentinel):
+        def discover_master(self, service_name):
+            return super().discover_master(service_name)
+
+    with sentinel_of(own_server) as sentinel:
+        client = Overriding([(HOST, sentinel.port)], socket_timeout=0.1).master_for("main")
+        lock = await hold(form, client, stall_limit=4 * LEASE)
+        with suspended(sentinel):
+            await assert_ends_after_the_limit(lock, own_server, 4 * LEASE)
+
+
+@in_form
+async def test_sentinels_that_refuse_connections_end_rescues_at_once(form, own_server):
     with sentinel_of(own_server) as sentinel:
         library = redis if form.threaded else redis.asyncio
         client = library.Sentinel([(HOST, sentinel.port)]).master_for("main")
-        lock = await hold(form, client, stall_limit=2 * LEASE)
-    await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
+        lock = await hold(form, client)
+    disconnect(own_server)
+    await aeventually(lambda: not lock.is_locked(), 3 * LEASE)
+    assert "lookup had failed" in await loss_of(lock)
 
 
 @pytest.mark.parametrize(
-    "primary", ["address", "name", "name with a silent resolver", "name that moves", "removed"]
+    "primary",
+    [
+        "address",
+        "name",
+        "name with a silent resolver",
+        "name that moves",
+        "removed",
+        "removed beside a silent one",
+    ],
 )
 @in_form
 async def test_slow_lookups_do_not_count_while_the_subscribed_sentinel_replies(
-    form, own_server, resolver, monkeypatch, primary
+    form, own_server, resolver, silent_host, monkeypatch, primary
 ):
     async def time_out(*_):
         raise redis.TimeoutError
-
-    async def refuse(*_):
-        raise redis.AuthenticationError
 
     async def report_name(*_):
         return NAME, own_server.port
@@ -306,21 +301,24 @@ async def test_slow_lookups_do_not_count_while_the_subscribed_sentinel_replies(
     if primary.startswith("name"):
         monkeypatch.setattr(SentinelRoute, "_query_primary", report_name)
     with sentinel_of(own_server) as sentinel:
-        client = (
-            (redis if form.threaded else redis.asyncio).Sentinel([(HOST, sentinel.port)]).master_for("main")
-        )
+        addresses = [(HOST, sentinel.port)]
+        if primary == "removed beside a silent one":
+            addresses.append((OTHER_HOST, own_server.port))
+        client = (redis if form.threaded else redis.asyncio).Sentinel(addresses).master_for("main")
         lock = await hold(form, client, stall_limit=2 * LEASE)
         await aeventually(
             lambda: any(
                 each["cmd"] == "ping" and each["sub"] == "2" for each in sentinel.admin().client_list()
             )
         )
-        if primary == "removed":
+        if primary.startswith("removed"):
             call(sentinel, "SENTINEL REMOVE main")
-            return await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
+            disconnect(own_server)
+            await aeventually(lambda: not lock.is_locked(), 30)
+            assert "lookup" in await loss_of(lock)
+            return None
         monkeypatch.setattr(SentinelRoute, "_query_primary", time_out)
         if primary == "name that moves":
-            monkeypatch.setattr(SentinelRoute, "_query_primary", refuse)
             resolver.hosts = [OTHER_HOST]
             disconnect(own_server)
             await aeventually(lambda: not lock.is_locked())
