@@ -6,12 +6,11 @@ import asyncio
 import contextlib
 import math
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from .._background.loop import BackgroundLoop
-from .._clients.addresses import Endpoint
 from .._compat import clock
 from .._compat.event_loop import jitter, timeout
 from .._core import CoreSession
@@ -77,14 +76,7 @@ async def renew_while_blocked(session: CoreSession) -> None:
         return
 
     async def connect() -> Link:
-        lookup = Lookup(session, by_loop=False)
-
-        def on_lookup(endpoints: Collection[Endpoint]) -> None:
-            # A name may list only some of its addresses, so a loop that runs again with its connection has not moved.
-            if session._connecting or not loop_runs.is_set():
-                lookup.answer(endpoints)
-
-        return await route.connect(on_lookup, **route.cached_credentials)
+        return await route.connect(Lookup(session, by_loop=False).answer, **route.cached_credentials)
 
     connector = Connector(route, connect, lambda: REPLY_TIMEOUT)
     link: Link | None = None
