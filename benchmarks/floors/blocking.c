@@ -53,7 +53,7 @@ static void call(redisContext *server, int count, const char **words, int place,
         check(server, words, number);
 }
 
-/* Returns `count` names. Several are told apart by a number. */
+/* Returns `count` names. If there are several, each ends in its number. */
 static struct name *make_names(const char *key, long count)
 {
     struct name *names = calloc((size_t)count, sizeof(*names));

@@ -1,4 +1,4 @@
-"""The log tells of every loss of a renewed lock once, whoever else is told."""
+"""Every loss of a renewed lock is logged once, even if the application handles it."""
 
 import asyncio
 import re

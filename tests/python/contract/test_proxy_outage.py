@@ -1,4 +1,4 @@
-"""A proxy that stays connected while its server is away, and replies with errors, like Envoy and twemproxy."""
+"""A proxy that stays connected while its server is down, and replies with errors, like Envoy and twemproxy."""
 
 import asyncio
 import contextlib

@@ -301,22 +301,10 @@ async def test_slow_lookups_do_not_count_while_the_subscribed_sentinel_replies(
     if primary.startswith("name"):
         monkeypatch.setattr(SentinelRoute, "_query_primary", report_name)
     with sentinel_of(own_server) as sentinel:
-        addresses = [(HOST, sentinel.port)]
-        if primary == "removed beside a silent one":
-            addresses.append((OTHER_HOST, own_server.port))
-        client = (redis if form.threaded else redis.asyncio).Sentinel(addresses).master_for("main")
+        library = redis if form.threaded else redis.asyncio
+        client = library.Sentinel([(HOST, sentinel.port)]).master_for("main")
         lock = await hold(form, client, stall_limit=2 * LEASE)
-        await aeventually(
-            lambda: any(
-                each["cmd"] == "ping" and each["sub"] == "2" for each in sentinel.admin().client_list()
-            )
-        )
-        if primary.startswith("removed"):
-            call(sentinel, "SENTINEL REMOVE main")
-            disconnect(own_server)
-            await aeventually(lambda: not lock.is_locked(), 30)
-            assert "lookup" in await loss_of(lock)
-            return None
+        await subscribed_to(sentinel)
         monkeypatch.setattr(SentinelRoute, "_query_primary", time_out)
         if primary == "name that moves":
             resolver.hosts = [OTHER_HOST]
@@ -372,3 +360,28 @@ with sync.Lock(redis.from_url(sys.argv[1]), "job", lease=1):
 def test_a_greenlet_that_blocks_while_another_starts_a_subprocess(own_server):
     finished = run_program(SUBPROCESS_UNDER_GEVENT, own_server.url, flags=("-W", "ignore"))
     assert (finished.returncode, finished.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("refusal", ["SENTINEL REMOVE main", "ACL SETUSER default >new"])
+@pytest.mark.parametrize("overrides", [False, True], ids=["plain", "override"])
+@in_form
+async def test_a_silent_sentinel_does_not_hide_the_refusal_of_another(
+    form, own_server, silent_host, refusal, overrides
+):
+    base = (redis if form.threaded else redis.asyncio).Sentinel
+
+    class Overriding(base):
+        def discover_master(self, service_name):
+            return super().discover_master(service_name)
+
+    with sentinel_of(own_server) as sentinel:
+        addresses = [(HOST, sentinel.port), (OTHER_HOST, own_server.port)]
+        manager = (Overriding if overrides else base)(
+            addresses, sentinel_kwargs={"socket_timeout": 0.1, "retry": None}
+        )
+        lock = await hold(form, manager.master_for("main"))
+        await subscribed_to(sentinel)
+        call(sentinel, refusal)
+        disconnect(own_server)
+        await aeventually(lambda: not lock.is_locked(), 30)
+        assert "lookup had failed" in await loss_of(lock)
