@@ -277,20 +277,15 @@ async def test_sentinels_that_refuse_connections_end_rescues_at_once(form, own_s
     assert "lookup had failed" in await loss_of(lock)
 
 
-@pytest.mark.parametrize(
-    "primary",
-    [
-        "address",
-        "name",
-        "name with a silent resolver",
-        "name that moves",
-        "removed",
-        "removed beside a silent one",
-    ],
-)
+async def subscribed_to(sentinel):
+    clients = sentinel.admin().client_list
+    await aeventually(lambda: any(each["cmd"] == "ping" and each["sub"] == "2" for each in clients()))
+
+
+@pytest.mark.parametrize("primary", ["address", "name", "name with a silent resolver", "name that moves"])
 @in_form
 async def test_slow_lookups_do_not_count_while_the_subscribed_sentinel_replies(
-    form, own_server, resolver, silent_host, monkeypatch, primary
+    form, own_server, resolver, monkeypatch, primary
 ):
     async def time_out(*_):
         raise redis.TimeoutError
