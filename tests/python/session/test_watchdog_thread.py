@@ -259,7 +259,7 @@ async def main(port, key):
         assert lock.is_locked()
 
 with mock.patch.object(threading.Thread, "start", side_effect=RuntimeError("can't start new thread")):
-    asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
+    asyncio.run(main(int(sys.argv[1]), sys.argv[2]), debug=False)  # debug mode would warn of a slow callback
 """
     done = run_program(source, any_server.port, key)
     assert done.returncode == 0, done.stderr
