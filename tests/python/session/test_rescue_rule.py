@@ -126,7 +126,10 @@ async def test_a_library_that_needs_the_name_for_tls(form, tls_server, resolver,
     fail_handshakes(monkeypatch)
     disconnect(tls_server.server, "app")
     await aeventually(lambda: not lock.is_locked() or stats(client)["standby_renewals"] >= 3)
-    assert_exclusive(lock.is_locked() == (HOST in hosts))
+    if HOST in hosts:
+        assert lock.is_locked()
+    else:
+        assert_exclusive(not lock.is_locked())
     monkeypatch.undo()
     with contextlib.suppress(LockLostError):
         await done(lock.release())
@@ -352,7 +355,7 @@ with sync.Lock(redis.from_url(sys.argv[1]), "job", lease=1):
 """
 
 
-def test_a_greenlet_that_blocks_while_another_starts_a_subprocess(own_server):
+def test_a_stall_while_gevent_starts_a_subprocess(own_server):
     finished = run_program(SUBPROCESS_UNDER_GEVENT, own_server.url, flags=("-W", "ignore"))
     assert (finished.returncode, finished.stderr) == (0, "")
 
