@@ -256,14 +256,21 @@ async def test_silent_sentinels_count_as_one_stall(form, own_server, socket_time
             await assert_ends_after_the_limit(lock, own_server, 2 * LEASE)
 
 
-@in_form
-async def test_silent_sentinels_behind_an_override_count_as_one_stall(form, own_server):
-    class Overriding((redis if form.threaded else redis.asyncio).Sentinel):
+def sentinel_class(form, *, overrides):
+    base = (redis if form.threaded else redis.asyncio).Sentinel
+
+    class Overriding(base):
         def discover_master(self, service_name):
             return super().discover_master(service_name)
 
+    return Overriding if overrides else base
+
+
+@in_form
+async def test_silent_sentinels_behind_an_override_count_as_one_stall(form, own_server):
     with sentinel_of(own_server) as sentinel:
-        client = Overriding([(HOST, sentinel.port)], socket_timeout=0.1).master_for("main")
+        manager = sentinel_class(form, overrides=True)([(HOST, sentinel.port)], socket_timeout=0.1)
+        client = manager.master_for("main")
         lock = await hold(form, client, stall_limit=4 * LEASE)
         with suspended(sentinel):
             await assert_ends_after_the_limit(lock, own_server, 4 * LEASE)
@@ -366,15 +373,9 @@ def test_a_stall_while_gevent_starts_a_subprocess(own_server):
 async def test_a_silent_sentinel_does_not_hide_the_refusal_of_another(
     form, own_server, silent_host, refusal, overrides
 ):
-    base = (redis if form.threaded else redis.asyncio).Sentinel
-
-    class Overriding(base):
-        def discover_master(self, service_name):
-            return super().discover_master(service_name)
-
     with sentinel_of(own_server) as sentinel:
         addresses = [(HOST, sentinel.port), (OTHER_HOST, own_server.port)]
-        manager = (Overriding if overrides else base)(
+        manager = sentinel_class(form, overrides=overrides)(
             addresses, sentinel_kwargs={"socket_timeout": 0.1, "retry": None}
         )
         lock = await hold(form, manager.master_for("main"))
