@@ -22,20 +22,22 @@ HOLD = 0.3  # seconds; most releases of such a hold leave a gap for polling clie
 MAX_HAND_OVER = 2.5  # seconds; a stalled waiter needs at least 4
 
 
-def work():
+def work(asked_at):
     entered_at = time.monotonic()
     time.sleep(HOLD)
-    return entered_at, time.monotonic()
+    return entered_at, time.monotonic(), asked_at
 
 
 def sync_job(port):
+    asked_at = time.monotonic()
     with sync.Lock(redis.Redis(HOST, port), "report"):
-        return work()
+        return work(asked_at)
 
 
 async def async_job(port):
+    asked_at = time.monotonic()
     async with aioredlock_c.Lock(redis.asyncio.Redis(host=HOST, port=port), "report"):
-        return work()
+        return work(asked_at)
 
 
 @pytest.mark.slow
@@ -56,7 +58,8 @@ def test_jobs_take_turns_without_stalls(any_server, job):
         assert all(result.type is result.Type.SUCCESSFUL for result in results)
         assert len({result.worker_name for result in results}) > 1
         visits = sorted(result.return_value for result in results)
-        for (_, left_at), (entered_at, _) in itertools.pairwise(visits):
+        for (_, left_at, _), (entered_at, _, asked_at) in itertools.pairwise(visits):
             assert_exclusive(left_at <= entered_at)
-            assert entered_at - left_at < MAX_HAND_OVER
+            # Each job imports this module first, so the lock may have been free before anyone asked for it.
+            assert entered_at - max(left_at, asked_at) < MAX_HAND_OVER
         assert not server.admin().exists("report")
