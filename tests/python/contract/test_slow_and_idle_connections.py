@@ -160,6 +160,7 @@ async def test_a_short_wait_succeeds_as_soon_as_connections_are_accepted_again(s
 
 @for_all_of([each for each in SELECTED if each.export == "MultiLock"])
 @pytest.mark.slow
+@pytest.mark.wall_clock
 async def test_the_check_of_earlier_keys_does_not_outlast_the_timeout(scene):
     """The client would retry for ever. If the lease ended first, the caller would be told that the lock is busy."""
     proxy = scene.use_proxy()
