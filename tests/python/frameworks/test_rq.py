@@ -58,8 +58,9 @@ def test_jobs_take_turns_without_stalls(any_server, job):
         assert all(result.type is result.Type.SUCCESSFUL for result in results)
         assert len({result.worker_name for result in results}) > 1
         visits = sorted(result.return_value for result in results)
-        for (_, left_at, _), (entered_at, _, asked_at) in itertools.pairwise(visits):
+        for turn, ((_, left_at, _), (entered_at, _, _)) in enumerate(itertools.pairwise(visits), 1):
             assert_exclusive(left_at <= entered_at)
             # Each job imports this module first, so the lock may have been free before anyone asked for it.
-            assert entered_at - max(left_at, asked_at) < MAX_HAND_OVER
+            first_asked_at = min(asked_at for _, _, asked_at in visits[turn:])
+            assert entered_at - max(left_at, first_asked_at) < MAX_HAND_OVER
         assert not server.admin().exists("report")
