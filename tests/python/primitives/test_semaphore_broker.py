@@ -51,6 +51,7 @@ def test_without_a_board_a_loop_waits_once_for_each_permit(run, any_server, key)
             await asyncio.gather(*waiters)
             assert order == list(range(WAITERS))
             assert stats(api.redis)["acquired"] == WAITERS
+            await aclose(api.redis)
         await release(held)
 
     run(main, any_server)
@@ -79,6 +80,7 @@ def test_without_a_board_a_caller_finds_a_permit_that_was_released_during_an_ear
         resume.set()
         (found,) = filter(None, await asyncio.gather(early, late))
         await release([found, *held.values()])
+        await aclose(api.redis)  # a withdrawn attempt may still take a permit, and must give it back
 
     run(main, any_server)
 
@@ -129,6 +131,7 @@ def test_callers_of_one_pool_share_a_broker_and_keep_their_own_lease(run, any_se
             await release(held)
             await asyncio.gather(*waiters)
             assert stats(api.redis)["acquired"] == WAITERS
+            await aclose(relay)
 
     run(main, any_server)
 
