@@ -143,7 +143,8 @@ def test_a_name_that_rotates_its_addresses_while_the_connection_works(own_server
             lambda: resolver.lookups > lookups + 1
         )  # blocks until the watchdog thread has had an answer
         renewals = stats(client)["renewals"]
-        await aeventually(lambda: stats(client)["renewals"] > renewals + 1)
+        # The first renewal may precede the last answer. The second undoes the move, and the third shows its reply.
+        await aeventually(lambda: stats(client)["renewals"] >= renewals + 3)
         keep_gil(2 * STALL)
         await lock.release()
 
