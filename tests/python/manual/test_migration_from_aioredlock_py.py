@@ -52,6 +52,8 @@ async def pop_after_an_hour(client: Redis, server: Server) -> object:
     async with client:
         pop = asyncio.ensure_future(client.blpop(["jobs"]))
         await aeventually(lambda: server.admin().info("clients")["blocked_clients"] == 1)
+        # The server can have the command before the client starts the timer for its reply.
+        await iterations(10)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(loop, "time", lambda: real_time() + 3600)
             await iterations(10)  # the timers that are now due run
