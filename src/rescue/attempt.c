@@ -13,7 +13,7 @@
 #define REPLY_TIMEOUT (2 * ARL_SECOND)
 #define MIN_WAIT_TIMEOUT (500 * ARL_MS) /* for replicas to acknowledge the renewals */
 #define TRIAL_POLL_MS 50                /* attempt_try looks at its timeout this often */
-#define NO_VALUE (-1) /* in place of an error reply or a missing one; negative for every verb */
+#define NO_VALUE (-2) /* in place of an error reply or a missing one; below the replies of every verb */
 
 enum stage { CONNECTING, SETTING_UP, RENEWING, ENDED };
 
@@ -29,7 +29,7 @@ struct request {
 struct attempt {
     const struct rescue_settings *settings;
     enum stage stage;
-    enum arl_rescue_failure failure; /* the first one */
+    enum arl_rescue_failure failure; /* the first one; "not ours" concerns only its own lease */
     struct net_connection connection;
     struct resp_reader *reader;
     struct resp_buffer output;
@@ -180,8 +180,6 @@ static void on_request_reply(struct attempt *a, int64_t value)
     struct request *request = a->unanswered;
 
     request->reply = value;
-    if (!arl_is_barrier(request->command.verb) && value < ARL_KEY_OURS)
-        note_failure(a, ARL_RESCUE_NOT_OURS);
     if (request->command.verb == ARL_WAIT)
         a->barrier.acknowledged = value;
     else if (request->command.verb == ARL_TERM)
@@ -319,18 +317,22 @@ short attempt_advance(struct attempt *a)
 bool attempt_deliver(struct attempt *a)
 {
     const struct rescue_settings *settings = a->settings;
-    bool has_positive = false, has_counted = false, is_allowed = true;
+    bool has_positive = false, has_counted = false;
+    int64_t precondition = ARL_KEY_OURS;
 
     for (const struct request *each = a->requests; each != NULL; each = each->next) {
-        /* Rule R1: no other reply reaches the engine. */
-        const bool is_positive = each->reply >= ARL_KEY_OURS;
+        const int64_t reply = precondition == ARL_KEY_OURS ? each->reply : precondition;
 
-        if (each->command.token != NULL && is_positive && is_allowed) {
+        precondition = each->command.verb == ARL_SCRIPT ? each->reply : ARL_KEY_OURS;
+        if (each->command.token == NULL || reply == NO_VALUE)
+            continue;
+        if (reply >= ARL_KEY_OURS) { /* rule R1: no other reply changes how long a lease lasts */
             has_positive = true;
-            has_counted |= LOCKED(bool, arl_renewed(settings->engine, &each->command, ARL_EXECUTED,
-                                                    each->reply, &a->barrier, settings->now()));
+            has_counted |= LOCKED(bool, arl_renewed(settings->engine, &each->command, ARL_EXECUTED, reply,
+                                                    &a->barrier, settings->now()));
+        } else {
+            LOCKED_VOID(arl_rescue_refused(settings->engine, &each->command));
         }
-        is_allowed = each->command.verb != ARL_SCRIPT || is_positive;
     }
     if (has_positive && !has_counted && settings->term_key.length > 0)
         note_failure(a, ARL_RESCUE_UNCONFIRMED);

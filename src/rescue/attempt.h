@@ -39,10 +39,10 @@ void attempt_del(struct attempt *attempt);
  * timed out. */
 short attempt_advance(struct attempt *attempt);
 
-/* Passes the positive replies of an attempt that has ended to the engine. Returns whether any of them has counted. */
+/* Passes the replies of an attempt that has ended to the engine. Returns whether any of them has renewed a lease. */
 bool attempt_deliver(struct attempt *attempt);
 
-/* Returns the first failure of an attempt whose replies have been delivered. */
+/* Returns the first failure of an attempt whose replies have been delivered. A key that is not ours is none. */
 enum arl_rescue_failure attempt_failure(const struct attempt *attempt);
 
 /* Makes a whole attempt with `settings->trial`, and returns its failure. Unlike the other functions, it blocks. */

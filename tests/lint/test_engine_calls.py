@@ -36,7 +36,16 @@ READ_ONLY = {
 # These change only fields that the rescue thread does not use.
 OWN_FIELDS = {"disable_queue", "set_limit"}
 # The first three are passed to hold_drop, which takes the lock.
-NOT_CALLED = {"abandon", "drop", "withdraw", "claim_rescue", "rescue", "rescue_ended", "tick"}
+NOT_CALLED = {
+    "abandon",
+    "drop",
+    "withdraw",
+    "claim_rescue",
+    "rescue",
+    "rescue_ended",
+    "rescue_refused",
+    "tick",
+}
 
 
 def test_every_function_of_the_engine_is_classified_once():

@@ -112,6 +112,26 @@ def test_a_renewal_that_protection_rejects(any_server):
         asyncio.run(main())
 
 
+@pytest.mark.parametrize("deleted_first", [True, False])
+@pytest.mark.parametrize("expected", ["stall_limit", "replied with an error"])
+def test_each_loss_has_the_reason_of_its_own_rescue(own_server, expected, deleted_first):
+    call(own_server, *"ACL SETUSER app on >sesame ~* &* +@all".split())
+
+    async def main():
+        async with connected(f"redis://app:sesame@{HOST}:{own_server.port}") as client:
+            limits = {"deleted": 60, "other": LEASE / 2 if expected == "stall_limit" else 60}
+            names = sorted(limits, reverse=not deleted_first)
+            locks = {name: await held(client, name, stall_limit=limits[name]) for name in names}
+            own_server.admin().delete("deleted")
+            call(own_server, *"ACL SETUSER app resetkeys ~deleted*".split())
+            keep_gil(STALL)
+            for name, reason in ("deleted", "deleted or taken"), ("other", expected):
+                with pytest.raises(LockLostError, match=reason):
+                    locks[name].ensure_held()
+
+    asyncio.run(main())
+
+
 def test_every_failure_of_the_engine_has_its_words():
     header = (Path(__file__).parents[3] / "src/core/arl.h").read_text()
     names = re.findall(r"^    ARL_RESCUE_(\w+)", header, re.MULTILINE)
