@@ -41,6 +41,23 @@ static arl_ns attempt_timeout(const struct sim *sim)
     return sim->plan.reply_timeout + sim->plan.reply_timeout / 10;
 }
 
+/* Returns whether a non-blocking acquire could have timed out by now. */
+static bool may_time_out(const struct sim *sim, const struct task *task)
+{
+    const struct process *process = task->process;
+    arl_ns now = process_now(process), asked_at = began_at(task);
+    /* In an outage or after a rejected grant, the timeout of a connection attempt may apply. */
+    bool healthy = !task->wait.in_outage && !plan_protects(&sim->plan) && process->conn != NULL &&
+                   !process->conn->relays && process->connected_at < task->asked_at;
+    bool has_replied = process->replied_at > process->connected_at;
+    /* Until a connection's first reply, and after a redirect, the time counts from the call. */
+    if (healthy && (!has_replied || task->wait.redirected))
+        return now - asked_at >= attempt_timeout(sim);
+    if (healthy) /* Every reply restarts the timeout, however slow the server is. */
+        return now - arl_ns_max(asked_at, process->silence.since) >= sim->plan.reply_timeout;
+    return now - asked_at >= arl_ns_min(sim->plan.reply_timeout, sim->plan.connect_timeout);
+}
+
 /* ---- what precedes an attempt ---- */
 
 static int *redirected_like(struct key_history *history, int verb)
@@ -140,18 +157,21 @@ void judge_wait_replied(struct sim *sim, struct process *process, const struct m
         return;
     /* A relay's refusal proves nothing, and a protected engine first awaits the barrier. */
     bool taken = is_refusal(message) && !process->conn->relays && !plan_protects(&sim->plan);
+    /* The RENEW after a failed attempt shows neither a holder nor that attempts work again, if K is free. */
+    bool is_free = command->verb == ARL_RENEW && message->answer.value == ARL_KEY_GONE;
+    bool may_follow_refusal = process->conn->relays || plan_protects(&sim->plan);
     for (int i = 0; i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
         if (task->key != command->key)
             continue;
-        task->wait.maybe_taken |= outcome == ARL_EXECUTED;
+        task->wait.maybe_taken |= outcome == ARL_EXECUTED && (!is_free || may_follow_refusal);
         task->wait.maybe_failed |= outcome != ARL_EXECUTED;
         /* An earlier command may be that of a waiter that has left. A redirect hides when it was first
          * written. */
         if (message->sent_at > task->asked_at && !message->redirected)
             task->wait.applies |= taken || outcome == ARL_TRANSIENT_ERROR || outcome == ARL_PROXY_OUTAGE;
         if (outcome == ARL_EXECUTED && task->stage == STAGE_WAITING && message->sent_at >= task->asked_at &&
-            !message->redirected)
+            !message->redirected && !is_free)
             process->history.keys[task->key].failing = false;
     }
 }
@@ -220,6 +240,9 @@ void judge_waits_ticked(struct sim *sim, struct process *process)
     for (int i = 0; i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
         struct wait_record *wait = &task->wait;
+        /* An attempt can time out during the pause before it. A later reply about another key does not undo that. */
+        if (is_judged(task) && wait->written_at == ARL_NEVER && may_time_out(sim, task))
+            wait->maybe_failed = true;
         if (!is_judged(task) || !wait->applies || now < wait->deadline ||
             arl_state(task->handle) != ARL_WAITING)
             continue;
@@ -253,23 +276,6 @@ void judge_waits_drained(struct sim *sim, struct process *process, const struct 
 }
 
 /* ---- a wait must not end early ---- */
-
-/* Returns whether a non-blocking acquire could have timed out by now. */
-static bool may_time_out(const struct sim *sim, const struct task *task)
-{
-    const struct process *process = task->process;
-    arl_ns now = process_now(process), asked_at = began_at(task);
-    /* In an outage or after a rejected grant, the timeout of a connection attempt may apply. */
-    bool healthy = !task->wait.in_outage && !plan_protects(&sim->plan) && process->conn != NULL &&
-                   !process->conn->relays && process->connected_at < task->asked_at;
-    bool has_replied = process->replied_at > process->connected_at;
-    /* Until a connection's first reply, and after a redirect, the time counts from the call. */
-    if (healthy && (!has_replied || task->wait.redirected))
-        return now - asked_at >= attempt_timeout(sim);
-    if (healthy) /* Every reply restarts the timeout, however slow the server is. */
-        return now - arl_ns_max(asked_at, process->silence.since) >= sim->plan.reply_timeout;
-    return now - asked_at >= arl_ns_min(sim->plan.reply_timeout, sim->plan.connect_timeout);
-}
 
 void judge_wait_ended(struct sim *sim, const struct task *task, enum arl_cause cause)
 {
