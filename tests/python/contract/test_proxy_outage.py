@@ -14,7 +14,8 @@ from contract.scene import for_all_at_once, until
 
 pytestmark = pytest.mark.slow
 each_reply = pytest.mark.parametrize(
-    "reply", ["upstream failure", "no upstream host", "ERR Connection refused", "ERR unknown"]
+    "reply",
+    ["upstream failure", "no upstream host", "ERR Connection refused", "ERR unknown", "ERR Invalid argument"],
 )
 
 
@@ -90,6 +91,45 @@ async def test_a_holder_and_its_release_outlast_the_outage(scene, reply):
         await envoy.fail(3)
         envoy.outage = None
         await leaving
+
+
+@pytest.mark.parametrize("failing", ["a shard", "everything"])
+@for_all_at_once
+async def test_a_client_that_connects_during_an_outage_gets_its_queue(scene, failing):
+    async def serve(reader, writer):
+        """Forward Pub/Sub too. A command that fails is replaced, which keeps the replies in order."""
+        replies, upstream = await asyncio.open_connection(HOST, scene.port)
+        writers.append(writer)
+        copying, buffer = asyncio.ensure_future(copy(replies, writer)), bytearray()
+        with contextlib.suppress(OSError), contextlib.closing(upstream), contextlib.closing(writer):
+            while data := await reader.read(65536):
+                buffer += data
+                while words := command_of(buffer):
+                    has_key = words[0] in (b"EVAL", b"EVALSHA", b"SET")
+                    if is_down and (has_key or failing == "everything"):
+                        failed.append(words)
+                        words = ["EVAL", "return {err = ARGV[1]}", 0, "upstream failure"]
+                    upstream.write(packed(*words))
+        await copying
+
+    async def copy(reader, writer):
+        with contextlib.suppress(OSError):
+            while data := await reader.read(65536):
+                writer.write(data)
+
+    is_down, failed, writers = True, [], []
+    async with await asyncio.start_server(serve, HOST, 0) as server:
+        scene.client = scene.new_client(port=server.sockets[0].getsockname()[1], protocol=2)
+        rival, holder = await scene.rival().entered(), scene.holder()
+        await until(lambda: len(failed) >= 20)
+        is_down = False
+        await scene.queued(holder)
+        await rival.leave()
+        await holder.entered()
+        await holder.leave()
+        await until(lambda: not scene.keys())
+        for writer in writers:
+            writer.close()
 
 
 @each_reply
