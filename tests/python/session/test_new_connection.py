@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
+import time
+
 import pytest
 import redis.exceptions
 from conftest import Run, keys_left
@@ -33,6 +37,37 @@ def test_a_disconnect_at_any_step_of_the_probe_leaves_no_key(
                     assert cut.done.is_set()
                 assert proxy.requests[-1].verb == "LEAVE"  # the next connection still uses the queue
                 assert not keys_left(any_server, key)
+
+    run(main)
+
+
+@pytest.mark.slow
+@pytest.mark.wall_clock
+def test_a_late_error_that_the_library_ignores_is_no_refusal(run: Run, key: str) -> None:
+    """Before Redis 7.2, CLIENT SETINFO fails. The reply arrives while the loop is blocked beyond the timeout."""
+    is_blocked = threading.Event()
+
+    def block() -> None:
+        is_blocked.set()
+        time.sleep(0.6)
+
+    async def main() -> None:
+        def script(asked: Asked) -> object:
+            if asked.verb != "CLIENT":
+                return GOOD[asked.verb]
+            if not is_blocked.is_set():
+                loop.call_soon_threadsafe(
+                    loop.call_later, 0.05, block
+                )  # once the library waits for the reply
+                is_blocked.wait()
+            return b"-ERR unknown subcommand 'SETINFO'. Try CLIENT HELP.\r\n"
+
+        loop = asyncio.get_running_loop()
+        with ScriptedServer(script) as server:
+            del server.greetings["CLIENT"]
+            async with Client(host=server.host, port=server.port, socket_timeout=0.5) as client:
+                async with Redisson(client, key=key, blocking_timeout=30) as lock:
+                    assert lock is not None and lock.is_locked()
 
     run(main)
 
