@@ -23,11 +23,13 @@ from .urls import shown
 _DISCONNECTED = re.compile(r"reset by peer|closed by server")
 
 
-def describe_failure(url: str, client: Redis, error: Exception) -> str:
+async def describe_failure(url: str, client: Redis, error: Exception) -> str:
     """Describe a failure that may come from a wrong URL, with the server's address and without credentials."""
     line = f"{shown(url)}: {describe_error(error, client)}"
-    # A port with TLS closes a connection without it, but so does a server that shuts down.
-    if line.startswith("redis://") and not isinstance(error, CommandError) and _DISCONNECTED.search(line):
+    # A port with TLS closes a connection without it. So does a server that shuts down, and twemproxy after a command
+    # that it does not know.
+    was_closed = not isinstance(error, CommandError) and _DISCONNECTED.search(line)
+    if line.startswith("redis://") and was_closed and not await tls.replies_without_tls(client):
         return f"{line.removesuffix('.')}; if this port expects TLS, use rediss://"
     return line
 

@@ -105,7 +105,7 @@ async def _is_cluster(client: Redis, url: str, deadline: float) -> bool:
                 raise
             if not has_reported:
                 has_reported = True
-                report(f"waiting for {describe_failure(url, client, error)}")
+                report(f"waiting for {await describe_failure(url, client, error)}")
         await asyncio.sleep(min(left, RETRY_DELAY))
 
 

@@ -107,7 +107,7 @@ class _Wrapper:
         error = None if task.cancelled() else task.exception()
         if self._interrupted_by:
             return -self._interrupted_by
-        return self._status_after(error) if isinstance(error, Exception) else self._status
+        return await self._status_after(error) if isinstance(error, Exception) else self._status
 
     def _on_signal(self, number: int, task: asyncio.Task[None]) -> None:
         if self._job.has_started:
@@ -116,7 +116,7 @@ class _Wrapper:
             self._interrupted_by = number
             task.cancel()
 
-    def _status_after(self, error: Exception) -> int:
+    async def _status_after(self, error: Exception) -> int:
         """Report an error in one line, because a traceback could show a password, and return the exit status."""
         options = self._options
         if isinstance(error, (LockNotAcquiredError, TooSoonError)):
@@ -129,7 +129,7 @@ class _Wrapper:
                 report(f"the command was not run: {options.name!r} {cause}")
             return options.busy_status
         if not self._job.has_started:
-            report(f"the command was not run: {describe_failure(options.url, self._client, error)}")
+            report(f"the command was not run: {await describe_failure(options.url, self._client, error)}")
             return EXIT_ERROR if isinstance(error, CaPathError) else EXIT_UNAVAILABLE
         report(f"{shown(options.url)}: {describe_error(error, self._client)}")
         # A key can have been deleted at any time since the last renewal. After other errors, such as an outage at the

@@ -1,13 +1,17 @@
 """The commands accept every TLS URL that can connect, and name the cause if one cannot."""
 
+import asyncio
 import os
+from contextlib import closing
 
 import pytest
 import redis.asyncio
 import running
 from support import tls
+from support.looped import Looped
 from support.proxy import Proxy
 from support.servers import HOST, running_server, start_server
+from support.twemproxy import needs_twemproxy, running_twemproxy
 
 from aioredlock_c.__main__ import main
 
@@ -126,6 +130,64 @@ def test_a_suspended_server_is_not_taken_for_one_without_tls(who, any_server):
     assert status == 2 and "Timeout" in err and "TLS" not in err
 
 
-def test_a_port_that_expects_tls(who, secured):
-    status, _, err = who(secured[0].replace("rediss:", "redis:"))
-    assert status == 2 and "use rediss://" in err
+class PortWithBoth(Looped):
+    """Chooses TLS by the first byte of a connection, and stalls or closes the first handshakes."""
+
+    def __init__(self, plain_port, tls_port, faults):
+        self.plain_port, self.tls_port, self.faults = plain_port, tls_port, list(faults)
+
+    async def begin(self):
+        self._listener = await asyncio.start_server(self._serve, HOST, 0)
+        self.port = self._listener.sockets[0].getsockname()[1]
+
+    async def finish(self):
+        self._listener.close()
+
+    async def _serve(self, reader, writer):
+        with closing(writer):
+            is_tls = (first := await reader.read(1)) == b"\x16"
+            if not is_tls or not self.faults:
+                replies, server = await asyncio.open_connection(
+                    HOST, self.tls_port if is_tls else self.plain_port
+                )
+                server.write(first)
+                await asyncio.gather(self._copy(reader, server), self._copy(replies, writer))
+            elif self.faults.pop() == "stall":
+                await reader.read()
+
+    async def _copy(self, reader, writer):
+        with closing(writer):
+            while data := await reader.read(65536):
+                writer.write(data)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("faults", [["stall"], ["stall"] * 4, ["close"]], ids=["stall", "stalls", "close"])
+def test_run_waits_on_a_port_with_and_without_tls(runs, any_server, tmp_path, faults):
+    context, authority = tls.authority(tmp_path)
+    with (
+        Proxy(HOST, any_server.port, tls=context) as proxy,
+        PortWithBoth(any_server.port, proxy.port, faults) as both,
+    ):
+        url = f"rediss://{tls.NAME}:{both.port}?ssl_ca_certs={authority}&socket_connect_timeout=2"
+        status, out, err = runs.script("echo ran", "--url", url).result()
+    assert (status, out) == (0, "ran\n") and "waiting for" in err
+
+
+@pytest.mark.slow
+def test_a_port_that_expects_tls(who, runs, secured):
+    url = secured[0].replace("rediss:", "redis:")
+    results = {2: who(url), 69: runs.script("echo ran", "--url", url, "--wait", "0.5").result()}
+    for expected, (status, _, err) in results.items():
+        assert status == expected and "use rediss://" in err
+
+
+@pytest.mark.slow
+@needs_twemproxy
+def test_twemproxy_is_known_to_have_no_tls(who, runs, any_server):
+    with running_twemproxy(any_server) as port:
+        status, _, err = runs.script("echo ran", "--url", f"redis://{HOST}:{port}", "--wait", "0.5").result()
+        assert status == 69 and "TLS" not in err
+        status, _, err = who(f"redis://{HOST}:{port}/1")  # it disconnects on SELECT
+        assert status == 2 and "TLS" not in err
+        assert "does not use TLS" in who(f"rediss://{HOST}:{port}")[2]
