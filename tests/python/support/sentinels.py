@@ -10,8 +10,9 @@ from typing import Any
 
 import redis
 
+from aioredlock_c._transport.resp import packed
 from support.servers import HOST, Server, start_server
-from support.waiting import eventually
+from support.waiting import aeventually, eventually
 
 NAME = "mymaster"
 DOWN_AFTER = 1500  # ms until a server counts as failed; a busy machine can stall it for half a second
@@ -22,6 +23,11 @@ sentinel monitor {NAME} {HOST} %d 2
 sentinel down-after-milliseconds {NAME} {DOWN_AFTER}
 sentinel failover-timeout {NAME} 3000
 """
+# A sentinel's reply to the subscription of a lock.
+SUBSCRIBED = b"".join(
+    b"*3\r\n$9\r\nsubscribe\r\n$%d\r\n%s\r\n:%d\r\n" % (len(channel), channel, number)
+    for number, channel in enumerate((b"+promoted-slave", b"+switch-master"), 1)
+)
 
 
 @dataclass
@@ -90,6 +96,31 @@ def watched_master(kind: str, *options: str) -> Iterator[Watched]:
     finally:
         for server in started:
             server.stop()
+
+
+@contextmanager
+def running_sentinel(kind: str, config: str) -> Iterator[Server]:
+    """Run one sentinel with this configuration during the block."""
+    sentinel = start_server(kind, "--sentinel", config=config)
+    try:
+        yield sentinel
+    finally:
+        sentinel.stop()
+
+
+async def subscribed_to(sentinel: Server, count: int = 1) -> None:
+    """Wait until `count` clients listen to a sentinel. Their first PING shows that they have finished their queries."""
+    clients = sentinel.admin().client_list
+    await aeventually(
+        lambda: sum(each["cmd"] == "ping" and each["sub"] == "2" for each in clients()) >= count, PATIENCE
+    )
+
+
+def announcement(channel: str, old: int, new: int) -> bytes:
+    """Return what a sentinel sends on a channel when the primary moves from one port to another."""
+    if channel == "+switch-master":
+        return packed("message", channel, f"{NAME} {HOST} {old} {HOST} {new}")
+    return packed("message", channel, f"slave {HOST}:{new} {HOST} {new} @ {NAME} {HOST} {old}")
 
 
 class Switches:
