@@ -51,15 +51,14 @@ class OtherThreads:
     """
 
     def __init__(self, kind: Kind) -> None:
-        # The watchdog checks the primary once for each channel to which it has subscribed.
-        self._checks_left = len(sentinel.CHANNELS) if kind.topology == "sentinel" else 0
-        check_primary = sentinel.SentinelRoute._check_primary
+        self._is_subscribing = kind.topology == "sentinel"
+        on_report = sentinel.SentinelRoute._on_report
 
-        async def count(route: sentinel.SentinelRoute, asked: DirectRoute) -> None:
-            await check_primary(route, asked)
-            self._checks_left -= 1
+        def note(route: sentinel.SentinelRoute, asked: DirectRoute, address: tuple[str, int]) -> None:
+            on_report(route, asked, address)
+            self._is_subscribing = False
 
-        sentinel.SentinelRoute._check_primary = count
+        sentinel.SentinelRoute._on_report = note
 
     def are_idle(self) -> bool:
         # A helper thread, which `threading` does not list, keeps the connection object of its handshake until it exits.
@@ -67,7 +66,7 @@ class OtherThreads:
         # With Sentinel, each connection attempt queues a callback for the watchdog.
         running = watchdog._service._watchdog
         has_callbacks = running is not None and running._loop._ready
-        return not helpers and not has_callbacks and self._checks_left <= 0
+        return not helpers and not has_callbacks and not self._is_subscribing
 
 
 async def measure(kind: Kind, at: Endpoints, name: str, reconnects: int) -> None:

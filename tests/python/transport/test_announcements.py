@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import inspect
 import itertools
+import threading
 
 import pytest
 import redis
@@ -172,14 +173,12 @@ class Announcer(ScriptedServer):
         super().say(data)
 
     @contextlib.asynccontextmanager
-    async def followed(self):
+    async def followed(self, lease=120):
         """Yield a client that holds a lock, once it listens to this sentinel."""
         client = redis.asyncio.Sentinel([(HOST, self.port)]).master_for(NAME)
-        async with Lock(client, "job", lease=120, raise_on_release_error=False) as lock:
+        async with Lock(client, "job", lease=lease, raise_on_release_error=False) as lock:
             self.route = lock._arl_hold.session.route
-            await aeventually(
-                lambda: len(self.of("SENTINEL")) >= 3, PATIENCE
-            )  # to connect, and for each channel
+            await aeventually(lambda: self.of("SUBSCRIBE"), PATIENCE)
             yield client
         await aclose(client)
 
@@ -219,6 +218,27 @@ def test_a_failover_and_its_reversal_that_are_read_together(servers, handled, ch
         asyncio.run(main())
 
 
+def test_a_sentinel_with_too_few_peers_is_not_followed(servers, handled, caplog):
+    """It has lost them by the time of the subscription."""
+
+    def script(asked):
+        if asked.words[1] == b"MASTER":
+            return packed("num-other-sentinels", int(asked.connection == 1))
+        return packed(HOST, primary)
+
+    async def main():
+        client = redis.asyncio.Sentinel([(HOST, sentinel.port)], min_other_sentinels=1).master_for(NAME)
+        async with Lock(client, "job", lease=120):
+            await aeventually(lambda: "too few other sentinels" in caplog.text, PATIENCE)
+            assert sentinel.of("SUBSCRIBE") and not handled and not stats(client)["reconnects"]
+        await aclose(client)
+
+    primary, other = servers
+    with ScriptedServer(script, queue=True) as sentinel:
+        sentinel.greetings["SUBSCRIBE"] = SUBSCRIBED + announcement("+switch-master", primary, other)
+        asyncio.run(main())
+
+
 MALFORMED = [
     b"",
     b"x",
@@ -242,6 +262,47 @@ def test_a_malformed_announcement_moves_a_lock_only_if_the_sentinel_confirms_it(
     old, new = servers
     with Announcer(old) as sentinel:
         asyncio.run(main())
+
+
+def test_a_subscription_needs_no_further_connection(servers, handled):
+    """Calls that keep the GIL may begin as soon as the lock is acquired, and would make one time out."""
+
+    async def main():
+        async with sentinel.followed():
+            subscription = sentinel.of("SUBSCRIBE")[0].connection
+            sentinel.say(announcement("+switch-master", former, primary))
+            await aeventually(lambda: handled)
+            assert sentinel.opened == subscription
+
+    primary, former = servers
+    with Announcer(primary) as sentinel:
+        asyncio.run(main())
+
+
+@pytest.mark.slow
+@pytest.mark.wall_clock
+def test_a_connection_from_before_the_announcement_renews_nothing(any_server, monkeypatch):
+    """The loop is blocked, and the watchdog thread is connecting to the primary when another one is announced."""
+    after_handshake, is_connecting = routes.SentinelRoute.after_handshake, threading.Event()
+
+    async def until_announced(route, link):
+        await after_handshake(route, link)
+        is_connecting.set()
+        await aeventually(lambda: route.failed_over_at)
+
+    async def main():
+        async with sentinel.followed(lease=3) as client:
+            monkeypatch.setattr(routes.SentinelRoute, "after_handshake", until_announced)
+            assert is_connecting.wait(PATIENCE)
+            sentinel.primary = new.port
+            sentinel.say(announcement("+switch-master", old.port, new.port))
+            eventually(lambda: not old.admin().exists("job") or stats(client)["standby_renewals"])
+            assert_exclusive(not stats(client)["standby_renewals"])
+
+    monkeypatch.setenv("AIOREDLOCK_NATIVE_RENEWAL", "0")
+    with running_server(any_server.kind) as old, running_server(any_server.kind) as new:
+        with Announcer(old.port) as sentinel:
+            asyncio.run(main())
 
 
 @pytest.mark.slow
