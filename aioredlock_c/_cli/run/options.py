@@ -41,6 +41,7 @@ class RunOptions:
     lease: float
     replicas: int | None
     grace: float
+    label: str | None
 
     @property
     def validity(self) -> float:
@@ -121,6 +122,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--replicas", 0, MAX_REPLICAS, "protect the lock against failovers; N replicas must acknowledge it"
     )
     add_seconds("--grace", MIN_LEASE, f"the grace period of --replicas (default: {DEFAULT_GRACE:g})")
+    parser.add_argument(
+        "--label", metavar="TEXT", help="store the host name, process ID and TEXT in the lock, for `who`"
+    )
     parser.set_defaults(busy_status=EXIT_BUSY, lease=DEFAULT_TTL)
 
 
@@ -166,4 +170,5 @@ def run_options(parsed: argparse.Namespace, command: Sequence[str]) -> RunOption
         lease=parsed.lease,
         replicas=parsed.replicas,
         grace=parsed.grace or DEFAULT_GRACE,
+        label=parsed.label,
     )

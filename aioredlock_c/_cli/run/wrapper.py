@@ -17,6 +17,7 @@ from ..._compat import clock, threads
 from ..._keys import AT_LEAST_SUFFIX
 from ...exceptions import LockLostError, LockNotAcquiredError
 from ...lock import Lock
+from ...owner import LABEL_MOST, label_locks
 from ..mistakes import describe_failure
 from ..output import EXIT_ERROR
 from ..tls import CaPathError
@@ -45,6 +46,15 @@ def run(client: Redis, options: RunOptions) -> int:
     Returns:
         The exit status. After SIGINT, SIGTERM, SIGHUP or SIGPIPE, the process ends with that signal instead.
     """
+    if options.label is not None:
+        try:
+            label_locks(options.label)
+        except ValueError:  # its message quotes the value, which may be a misplaced password
+            report(
+                "--label must be printable text without spaces, such as the job's name, and have at most "
+                f"{LABEL_MOST} bytes together with the host name and the process ID"
+            )
+            return EXIT_ERROR
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if the caller ignores it, children leave no exit status
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)

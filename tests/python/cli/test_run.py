@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import sys
 
 import psutil
@@ -37,6 +38,33 @@ def test_the_command_holds_the_lock_and_gets_its_key_and_fencing_token(runs):
     run.proceed()
     assert run.result() == (3, f"{runs.key} {runs.admin.get(f'{runs.key}:arl-fence')}\n", "")
     assert not runs.is_held()
+
+
+def who(runs):
+    return runs.spawn([sys.executable, "-m", "aioredlock_c", "who", runs.key]).result()
+
+
+@pytest.mark.parametrize("options", [(), ("--limit", 2)], ids=["lock", "permit"])
+def test_a_label_names_the_holder(runs, options):
+    run = runs.script(WAITS, "--label", "digest", *options).ready()
+    assert who(runs)[:2] == (0, f"{socket.gethostname()}:{run.pid}:digest\n")
+    run.proceed()
+    assert run.result() == (0, "", "")
+
+
+def test_a_label_shows_who_started_a_job_last(runs):
+    run = runs.script("true", "--label", "digest", "--at-least", "10m")
+    assert run.result() == (0, "", "")
+    assert f"; {socket.gethostname()}:{run.pid}:digest started it last" in who(runs)[2]
+    assert runs.admin.delete(f"{runs.key}:arl-at-least")
+
+
+@pytest.mark.parametrize(
+    "label", ["", "Zq b", "Zq\n", "Zq\udcff", "Zq" * 100], ids=["empty", "space", "newline", "binary", "long"]
+)
+def test_a_bad_label_is_refused_without_quoting_it(runs, label):
+    status, out, err = runs.script("echo started", "--label", label).result()
+    assert (status, out) == (2, "") and "--label must be" in err and "Zq" not in err
 
 
 def test_a_pipeline(runs):
