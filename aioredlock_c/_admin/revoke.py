@@ -8,6 +8,7 @@ from typing import NamedTuple
 from redis.exceptions import RedisError
 
 from .. import _core
+from .._clients.errors import acl_advice
 from .._keys import CHANNEL_PATTERN, SAMPLE_CHANNELS
 from .database import Database
 from .entries import KeyEntry
@@ -70,7 +71,7 @@ async def revoke(database: Database, entry: KeyEntry) -> Outcome:
             f"it is unknown whether '{entry.name}' was released ({database.describe(error)}); check with `who`"
         ) from None
     if isinstance(reply, RedisError):
-        raise CommandError(f"'{entry.name}' was not released ({database.describe(reply)})")
+        raise CommandError(f"'{entry.name}' was not released ({database.describe(reply)}){acl_advice(reply)}")
     return Outcome(expect(reply, int))
 
 

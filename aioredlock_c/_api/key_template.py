@@ -21,13 +21,14 @@ class KeyTemplate:
 
     Args:
         is_wrapper: The function is another decorator's wrapper, which may add or consume arguments.
+        advice: Sentences that precede the usual remedy for an invalid string.
 
     Raises:
         ValueError: The string is empty or malformed, or has a field that is not a parameter.
     """
 
     def __init__(
-        self, template: str, signature: inspect.Signature, function_name: str, is_wrapper: bool
+        self, template: str, signature: inspect.Signature, function_name: str, is_wrapper: bool, advice: str
     ) -> None:
         self._template = template = _arguments.key_text("key", str.__str__(template))  # a str Enum's value
         self._signature, self._function_name, self._is_wrapper = signature, function_name, is_wrapper
@@ -42,7 +43,7 @@ class KeyTemplate:
                     raise ValueError(f"{{{field}}} is not a parameter of {function_name}({parameters})")
         except ValueError as error:
             raise ValueError(
-                f"key {template!r} is invalid: {error}. Double literal braces, as in the hash tag {{{{tag}}}}"
+                f"key {template!r} is invalid: {error}. {advice}Double literal braces, as in the hash tag {{{{tag}}}}"
             ) from None
         self._parts = list(_FORMATTER.parse(template))
 

@@ -14,7 +14,7 @@ from urllib.parse import unquote_to_bytes
 from .._clients.addresses import Address
 from .._clients.blocking import awaited
 from .._clients.cluster import routable
-from .._clients.errors import NO_REPLY, failed_to_connect, is_outage, names_of
+from .._clients.errors import NO_REPLY, explain_denial, failed_to_connect, is_outage, names_of
 from .._clients.kinds import is_blocking, is_cluster
 from .._clients.overrides import verbatim_executor
 from .._clients.redact import hidden
@@ -78,7 +78,7 @@ class CommandRequest(Generic[T]):
             # The retry's short limit may interrupt the client's own backoff, and must not hide a refused connection.
             no_reply = errors_of(type(self.client)).TimeoutError(NO_REPLY)
             failure = first if failed_to_connect(first) else no_reply
-        raise hidden(failure, await _credentials(self.client), handled)
+        raise self._explained(hidden(failure, await _credentials(self.client), handled))
 
     def send_sync(self) -> T:
         """Like `send`, on the calling thread. A failure to connect is not repeated."""
@@ -91,7 +91,11 @@ class CommandRequest(Generic[T]):
                 failure = error
             if not is_outage(failure) or failed_to_connect(failure):
                 break
-        raise hidden(failure, _credentials_sync(self.client), sys.exc_info()[1])
+        raise self._explained(hidden(failure, _credentials_sync(self.client), sys.exc_info()[1]))
+
+    def _explained(self, error: Exception) -> Exception:
+        """Add the remedy for a missing permission. A relay's exception belongs to the application."""
+        return error if isinstance(self.client, Relay) else explain_denial(error)
 
     def _call(self) -> object:
         command = self._arguments if self.node is None else routable(self._arguments)

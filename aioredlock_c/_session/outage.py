@@ -10,6 +10,7 @@ from .._clients.errors import (
     CLOSED,
     NO_REPLY,
     Cause,
+    acl_advice,
     forbids_scripts,
     is_permanent,
     reword,
@@ -59,10 +60,13 @@ class Outage:
     def attempt_failed(self, error: Exception, started_at: float) -> float:
         """Record a failed connection attempt, and return the backoff in seconds."""
         session, route = self._session, self._route
-        self._record(error, "could not connect to the lock server", started_at)
+        should_log = self._record(error, started_at)
         has_worked = bool(_served_clients.get(route.client_of(session.pool())))
         self._is_permanent = is_permanent(error, has_worked)
         session._unreachable(permanent=self._is_permanent, elapsed=clock.monotonic() - started_at)
+        if should_log:  # only now, because the failure may have ended every wait
+            retrying = ", still trying" if not self._is_permanent and session._needs_connection() else ""
+            log.warning("could not connect to the lock server%s: %s", retrying, printable(error))
         route.has_failed(session)
         # Leave time for several attempts before a lease expires.
         return backoff(BASE_BACKOFF, self._failures, min(route.max_backoff, session._connect_budget() / 4))
@@ -75,19 +79,20 @@ class Outage:
         self._error_reply_at = now
         reply = self._session._error_reply
         error = reply if isinstance(reply, Exception) else self._route.server_error(str(reply))
-        self._record(error, "the server is rejecting lock commands", now, reply)
+        if self._record(error, now):
+            # Prefer the raw reply: client libraries strip the error code.
+            log.warning("the server is rejecting lock commands, still trying: %s", printable(reply or error))
 
-    def _record(self, error: Exception, summary: str, started_at: float, reply: object = None) -> None:
-        """Count a failure, and log the outage once if it has lasted long enough."""
+    def _record(self, error: Exception, started_at: float) -> bool:
+        """Count a failure. Return True if the caller must log the outage, which is once, if it lasts long enough."""
         self.error = error
         if not self._failures:
             self._started_at = started_at
         self._failures += 1
         is_long = clock.monotonic() - self._started_at >= LOG_THRESHOLD
-        if is_long and not self._logged and self._session._needs_connection():
-            self._logged = True
-            # Prefer the raw reply: client libraries strip the error code.
-            log.warning("%s, still trying: %s", summary, printable(reply or error))
+        should_log = is_long and not self._logged and self._session._needs_connection()
+        self._logged |= should_log
+        return should_log
 
     def connected(self, started_at: float) -> None:
         """Record a new connection. If it closes before serving a lock command, its attempt counts as failed."""
@@ -145,10 +150,10 @@ class Outage:
             return MemoryError()
         if cause in ("server error", "moved") and reply is not None:
             error = self._route.server_error(reply)
-            advice = _CLUSTER_ADVICE if cause == "moved" else ""
+            advice = _CLUSTER_ADVICE if cause == "moved" else acl_advice(reply)
             return reword(error, f"{subject}: {error}{advice}")
         if cause == "unreachable" and self.error is not None:  # each waiter gets its own copy
-            advice = _SCRIPT_ADVICE if forbids_scripts(self.error) else ""
+            advice = _SCRIPT_ADVICE if forbids_scripts(self.error) else acl_advice(self.error)
             error = with_message(self.error, f"{subject}: {self.error}{advice}", errors.ConnectionError)
             error.__cause__ = self.error
             return error

@@ -10,7 +10,7 @@ from typing import SupportsIndex
 
 from .. import _arguments
 from .._arguments import Seconds
-from .._clients.kinds import is_blocking, uses_fakeredis
+from .._clients.kinds import uses_fakeredis
 from .._clients.redis_py import pool_or_client
 from .._clients.types import Client
 from .._compat import clock
@@ -123,7 +123,7 @@ def protect_locks(redis: Client, *, replicas: SupportsIndex, grace: Seconds = 10
         with contextlib.suppress(TypeError, RuntimeError):
             _register(redis, protection)
     else:
-        pools_of(redis, is_blocking(redis))
+        pools_of(redis, blocking=None)
         _register(redis, protection)
 
 

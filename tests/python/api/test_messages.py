@@ -1,8 +1,13 @@
 """Error messages give the values involved and a remedy, and never the repr of an arbitrary argument."""
 
+import gc
+import socket
+import threading
+
 import pytest
 import redis
 from support.forms import done
+from support.waiting import aeventually, eventually
 
 from aioredlock_c import (
     Lock,
@@ -11,6 +16,8 @@ from aioredlock_c import (
     LockNotAcquiredError,
     Redisson,
     label_locks,
+    protect_locks,
+    stats,
     sync,
     testing,
 )
@@ -101,7 +108,9 @@ def test_a_loss_gives_the_length_of_the_lease(run, locks):
             LockLostError, match=r"its timeout\. Increase timeout=30, call extend.*omit timeout"
         ):
             timed.ensure_held()
-        with pytest.raises(LockLostError, match=r"lease expired .* use a lease longer than 7\.5 s$"):
+        with pytest.raises(
+            LockLostError, match=r"lease expired .* a suspended process .* use a lease longer than 7\.5 s$"
+        ):
             renewed.ensure_held()
 
     run(main)
@@ -140,3 +149,70 @@ def test_a_misplaced_url_is_described_by_its_type():
         with pytest.raises(TypeError, match=text) as caught:
             mistake()
         assert "sesame" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "create",
+    [
+        lambda form, client: form.Lock(client, "job"),
+        lambda form, client: form.RLock(client, "job"),
+        lambda form, client: form.MultiLock(client, ["job"]),
+        lambda form, client: form.ReadWriteLock(client, "job"),
+        lambda form, client: form.Semaphore(client, "job", 2),
+        lambda form, client: form.locked(client, "job"),
+    ],
+    ids=["Lock", "RLock", "MultiLock", "ReadWriteLock", "Semaphore", "locked"],
+)
+def test_a_class_in_place_of_a_client_names_the_right_form(form, create):
+    expected = "a synchronous" if form.threaded else "an asyncio"
+    with pytest.raises(TypeError, match=f"^redis must be {expected} client, not the class Redis itself"):
+        create(form, redis.Redis)
+
+
+@pytest.mark.parametrize("wrong", [redis.Redis, "redis://:sesame@cache", None], ids=["class", "URL", "None"])
+@pytest.mark.parametrize(
+    "call", [stats, lambda each: protect_locks(each, replicas=0)], ids=["stats", "protect"]
+)
+def test_a_function_for_both_forms_names_both(call, wrong):
+    with pytest.raises(TypeError, match="^redis must be a synchronous or an asyncio client") as caught:
+        call(wrong)
+    assert "sesame" not in str(caught.value)
+
+
+@pytest.mark.parametrize("is_permanent", [True, False], ids=["wrong password", "single attempts"])
+def test_a_lock_that_has_given_up_is_not_said_to_be_trying(form, caplog, monkeypatch, is_permanent):
+    monkeypatch.setattr("aioredlock_c._session.outage.LOG_THRESHOLD", 0)
+
+    async def main(_):
+        settings = {"username": "nobody", "password": "wrong"} if is_permanent else {"port": port, "retry": None}
+        lock = form.Lock(form.client(host="127.0.0.1", **settings), "job", blocking=is_permanent)
+        with pytest.raises(redis.AuthenticationError if is_permanent else redis.ConnectionError):
+            await done(lock.acquire())
+        await aeventually(lambda: "could not connect to the lock server" in caplog.text)
+        assert "still trying" not in caplog.text
+
+    with socket.socket() as closed:  # bound without listening, so it refuses connections
+        closed.bind(("127.0.0.1", 0))
+        port = closed.getsockname()[1]
+        form.run(main)
+
+
+def test_a_thread_that_exits_with_its_lock_is_not_told_to_keep_a_reference(any_server, key):
+    client = any_server.admin()
+    lock = sync.Lock(client, key)
+    with pytest.warns(ResourceWarning, match="before the thread that has acquired it exits") as warned:
+        thread = threading.Thread(target=lock.acquire)
+        thread.start()
+        thread.join()
+        eventually(lambda: len(warned) and not client.exists(key))
+    assert "Keep a reference" not in str(warned[0].message)
+
+
+@pytest.mark.parametrize(
+    "create", [sync.RLock, lambda *given: sync.Lock(*given, thread_local=False)], ids=["RLock", "shared Lock"]
+)
+def test_a_lock_that_outlives_its_thread_needs_a_reference(any_server, key, create):
+    client = any_server.admin()
+    with pytest.warns(ResourceWarning, match="Keep a reference") as warned:
+        create(client, key).acquire()
+        eventually(lambda: gc.collect() is not None and len(warned) and not client.exists(key))

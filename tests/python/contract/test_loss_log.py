@@ -14,11 +14,11 @@ from contract.holder import finished
 from contract.scene import SHORT_LEASE, for_all_at_once, for_each, until
 from contract.subjects import CLASSES, SELECTED
 
-FACTS = re.compile(r'\(reason "(\w+)", held for ([\d.]+) s\)$')
+FACTS = re.compile(r'\(reason "(\w+)", acquired ([\d.]+) s ago\)$')
 
 
 async def logged_losses(scene, caplog):
-    """Return the message, the reason and the seconds held of each warning about the scene's lock."""
+    """Return the message, the reason and the seconds since the acquisition of each warning about the scene's lock."""
     is_flushed = threading.Event()
     run_later(is_flushed.set)  # the I/O thread logs through the callback thread
     await until(is_flushed.is_set)

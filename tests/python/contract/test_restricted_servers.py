@@ -8,6 +8,7 @@ import re
 import pytest
 import redis
 from support.clusters import call
+from support.forms import Form, done
 from support.looped import command_of
 from support.servers import HOST, running_server
 
@@ -158,6 +159,55 @@ async def test_a_permission_that_is_revoked_later_costs_only_one_lock(scene):
     await scene.leave_after_loss(holder)
     await scene.assert_clean()
     await assert_refused(scene)
+
+
+async def fence(form, client, revoke):
+    async with form.block(form.Lock(client, "job")) as lock:
+        revoke("-time")
+        await done(lock.fence())
+
+
+async def read(form, client, revoke):
+    revoke("-sadd")
+    await done(form.ReadWriteLock(client, "job").read.acquire())
+
+
+async def write(form, client, revoke):
+    async with form.block(form.ReadWriteLock(client, "job").read):
+        revoke("-srandmember")
+        await done(form.ReadWriteLock(form.client(username="u", password="sesame-42"), "job").write.acquire())
+
+
+async def release(form, client, revoke, token=None):
+    lock = form.Lock(client, "job", timeout=60)
+    await done(lock.acquire(token=token))
+    revoke("-del")
+    await done(lock.release())
+
+
+async def release_a_user_token(form, client, revoke):
+    await release(form, client, revoke, "mine")
+
+
+async def extend(form, client, revoke):
+    async with form.block(form.Lock(client, "job", timeout=60)) as lock:
+        revoke("-pexpire")
+        await done(lock.extend(60))
+
+
+@pytest.mark.parametrize("threaded", [False, True], ids=["tasks", "threads"])
+@pytest.mark.parametrize("action", [fence, read, write, release, release_a_user_token, extend])
+def test_a_permission_that_a_script_lacks_points_to_the_acl_and_to_check(server_kind, threaded, action):
+    async def main(_):
+        client = form.client(username="u", password="sesame-42")
+        with pytest.raises(redis.RedisError, match="ACL LOG .*aioredlock-c check") as caught:
+            await action(form, client, lambda rule: call(server, "ACL SETUSER", "u", rule))
+        assert str(caught.value).count("ACL LOG") == 1
+
+    with running_server(server_kind) as server:
+        call(server, "ACL SETUSER", "u", "on", ">sesame-42", "~*", "&*", "+@all")
+        form = Form(threaded, server)
+        form.run(main)
 
 
 @for_all_at_once

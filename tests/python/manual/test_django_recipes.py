@@ -91,6 +91,52 @@ def test_view_excludes_other_threads_over_one_connection(programs):
     assert output_of(programs, VIEW) == ["409 ['lock:report']", "409", "200 []", "{200} 0"]
 
 
+CLASS_BASED = """
+import asyncio, inspect, redis.asyncio, aioredlock_c.sync
+from django.http import HttpResponse
+from django.test import RequestFactory
+from django.utils.decorators import method_decorator
+from django.views import View
+
+def plain(self, request, pk):
+    return HttpResponse(admin.keys())
+
+async def coroutine(self, request, pk):
+    return plain(self, request, pk)
+
+def outcome(decorator, method):
+    async def finish(response):
+        try:
+            return await response
+        finally:
+            await asynchronous.connection_pool.disconnect()
+
+    try:
+        view = type("Pay", (View,), {"post": decorator(method)}).as_view()
+        response = view(RequestFactory().post("/"), pk=7)
+        return (asyncio.run(finish(response)) if inspect.isawaitable(response) else response).content.decode()
+    except (TypeError, ValueError) as error:
+        return "advice" if "put @locked on the method itself" in str(error) else error
+
+asynchronous = redis.asyncio.Redis.from_url(django.conf.settings.LOCKS_URL)
+for key in "order:{pk}", "order":
+    for_threads, for_tasks = aioredlock_c.sync.locked(admin, key), aioredlock_c.locked(asynchronous, key)
+    print(outcome(for_threads, plain), outcome(for_tasks, coroutine))
+    pairs = (for_threads, plain), (for_tasks, coroutine), (for_threads, coroutine)
+    print(*(outcome(method_decorator(decorator), method) for decorator, method in pairs))
+"""
+
+
+@pytest.mark.slow
+def test_locked_goes_on_the_method_of_a_class_based_view(programs):
+    assert output_of(programs, CLASS_BASED) == [
+        "order:7 order:7",
+        "advice advice advice",
+        "order order",
+        "order advice advice",
+    ]
+
+
 CACHE_CLIENT = """
 from django.core.cache import caches
 from aioredlock_c.sync import Lock, LockLostError
