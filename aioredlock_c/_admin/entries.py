@@ -59,14 +59,18 @@ def rounded_age(seconds: int) -> str:
     return "less than a minute" if seconds < _ALMOST_A_MINUTE else f"about {in_minutes(seconds)}"
 
 
-def lease_summary(age: int | None, ttl_ms: int, waiting: int | None) -> str:
+def lease_summary(age: int | None, ttl_ms: int) -> str:
     """Describe a lease. `age` is in seconds; None means unknown."""
     since = "" if age is None else f"requested {rounded_age(age)} ago, including any wait; "
     expiry = "never expires" if ttl_ms < 0 else f"expires in {ttl_ms / 1000:.1f} s, unless it is renewed"
+    return since + expiry
+
+
+def queue_summary(waiting: int | None) -> str:
+    """Describe the length of a queue. None means unknown."""
     if waiting is None:
-        return f"{since}{expiry}; the queue could not be read"
-    waiters = "1 process waits" if waiting == 1 else f"{waiting} processes wait"
-    return f"{since}{expiry}; {waiters} in the queue"
+        return "the queue could not be read"
+    return f"{'1 process waits' if waiting == 1 else f'{waiting} processes wait'} in the queue"
 
 
 @dataclass(slots=True)
@@ -120,14 +124,23 @@ class KeyEntry:
         return owner_of(self.value, self.channel)
 
     @property
+    def queue_length(self) -> int | None:
+        """The number of processes that wait for this key, or None if it is unknown."""
+        return self.waiting if self.waiters is None else len(self.waiters)
+
+    @property
     def lease(self) -> str:
-        """The role, connection, age, expiry and queue length in words."""
+        """The `state` and the queue length in words."""
+        return self.state if self.records_start else f"{self.state}; {queue_summary(self.queue_length)}"
+
+    @property
+    def state(self) -> str:
+        """The role, connection, age and expiry in words."""
         if self.records_start:
             return f"records a job's last start; at_least allows the next one in {self.ttl_ms / 1000:.1f} s"
-        waiting = self.waiting if self.waiters is None else len(self.waiters)
-        parts = [lease_summary(self.age, self.ttl_ms, waiting)]
-        if self.disconnected:
-            parts.insert(0, "its process is no longer connected")
+        parts = [lease_summary(self.age, self.ttl_ms)]
+        if self.disconnected:  # its token may have been passed on, or another thread may be renewing it
+            parts.insert(0, "its process is no longer connected, but the lock may still be in use")
         return "; ".join(parts if self.role is None else [self.role.value, *parts])
 
 

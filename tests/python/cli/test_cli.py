@@ -538,7 +538,7 @@ def test_a_pattern_as_the_name_mentions_match(cli: Cli, db: Any, command: tuple[
     ("age", "text"), [(16, "less than a minute"), (1568, "about 26 min"), (7184, "about 2 h 0 min")]
 )
 def test_the_age_is_no_more_precise_than_a_token(age: int, text: str) -> None:
-    assert lease_summary(age, 1000, 0).startswith(f"requested {text} ago,")
+    assert lease_summary(age, 1000).startswith(f"requested {text} ago,")
 
 
 def test_an_empty_host_is_localhost_with_a_warning(cli: Cli, private: Server) -> None:

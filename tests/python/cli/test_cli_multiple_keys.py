@@ -36,7 +36,7 @@ def test_readers_then_a_writer_then_a_reader(site):
         assert await site.roles() == ["reader", "reader", "waiting_writer"]
         status, out, err = await site.cli("who", site.name)
         assert (status, len(out.splitlines())) == (0, 2)
-        assert "waiting for readers" in err.splitlines()[0] and "1 process waits" in err.splitlines()[0]
+        assert "waiting for readers" in err.splitlines()[0] and "2 processes wait" in err
         assert {line.split()[0] for line in (await site.cli("who"))[1].splitlines()} == {site.name}
 
         assert (await site.cli("release", site.name, "--force"))[0] == 0

@@ -52,6 +52,19 @@ def test_a_label_names_the_holder(runs, options):
     assert run.result() == (0, "", "")
 
 
+def test_only_the_write_lock_inside_the_command_waits_for_readers(runs):
+    source = (
+        "import os, sys, redis, aioredlock_c.sync as sync\n"
+        "client = redis.Redis.from_url(os.environ['AIOREDLOCK_URL'])\n"
+        "with sync.ReadWriteLock(client, sys.argv[1]).write: print('wrote')"
+    )
+    with sync.ReadWriteLock(runs.admin, runs.key).read:
+        assert runs.script("echo ran", "--wait", 0).result() == (0, "ran\n", "")
+        writer = runs.spawn([sys.executable, "-c", source, runs.key])
+        wait_until(lambda: runs.admin.keys(f"{runs.key}:arl-readers:*:arl-queue"))
+    assert writer.result() == (0, "wrote\n", "")
+
+
 def test_a_label_shows_who_started_a_job_last(runs):
     run = runs.script("true", "--label", "digest", "--at-least", "10m")
     assert run.result() == (0, "", "")
@@ -314,6 +327,7 @@ def test_the_documented_permissions_and_a_wrong_password(runs, any_server):
         for password in "Zq1-wrong", "Zq1-right":  # the second lacks +time
             status, out, err = run_as(password)
             assert (status, out) == (69, "") and f"redis://{HOST}:{server.port}: " in err and "Zq1" not in err
+        assert "ACL LOG" in err and "aioredlock-c check" in err
         call(server, "ACL SETUSER", "u", "+time")
         assert run_as("Zq1-right")[:2] == (0, "ran\n")
 

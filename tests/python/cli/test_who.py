@@ -161,6 +161,8 @@ def test_the_readers_and_writers_that_wait(site, enqueue, holder):
             order = ["write1", "read2", "write3", "read4"]
             tasks = [await enqueue(site, label, side(label[:-1])) for label in order]
             assert await named(site) == order
+            err = (await site.cli("who", site.name))[2]
+            assert err.count("in the queue") == 1 and "4 processes wait in the queue\n  waiter 1" in err
             expected = [order[:1], order[1:]] if holder == "read" else [order]
             assert sorted((await by_holder(site)).values(), key=len) == expected
             await cancel(tasks[::-1])
@@ -292,6 +294,29 @@ def test_held_is_still_a_tuple_of_six(single, enqueue):
     single.run(main)
 
 
+# ---- the default server ----
+
+
+@pytest.mark.parametrize("line", ["who job", "who", "who job --json", "who --json", "release job --force"])
+def test_the_default_server_is_named_if_it_has_nothing(single, monkeypatch, capsys, line):
+    url = single.server.url
+    monkeypatch.setattr("aioredlock_c._cli.parser.LOCAL", url)
+
+    def result(*options):
+        return sites.exit_status([*line.split(), *options]), *capsys.readouterr()
+
+    monkeypatch.setenv("AIOREDLOCK_URL", url)
+    status, out, err = result()
+    assert (status, err) == (1, "")
+    monkeypatch.setenv("AIOREDLOCK_URL", "")
+    assert result("--url", url) == (1, out, "")
+    *rest, err = result()
+    assert rest == [1, out] and url in err and "default server" in err
+    single.db.set("job", token(), ex=LEASE)
+    status, _, err = result()
+    assert status == 0 and "default server" not in err
+
+
 # ---- a holder that is no longer connected ----
 
 HOLDS = """
@@ -317,6 +342,18 @@ def test_a_killed_holder(server_kind, capsys):
         status, out, err = asyncio.run(site.cli("who", "job"))
         assert (status, out) == (0, holder) and "no longer connected" in err
         assert "no longer connected" in asyncio.run(site.cli("who"))[1]
+
+
+def test_a_disconnected_holder_may_still_be_using_its_lock(single, monkeypatch):
+    single.db.set("job", f"{token()}:web:1:worker", ex=LEASE)  # as after its token was passed on
+
+    def says_so(*arguments):
+        _, out, err = asyncio.run(single.cli(*arguments))
+        return re.search("no longer connected, but .*may still be in use", out + err)
+
+    assert says_so("who", "job") and says_so("who") and says_so("release", "job", "--dry-run")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert says_so("who")
 
 
 @pytest.mark.parametrize(
