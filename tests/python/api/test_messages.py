@@ -184,7 +184,9 @@ def test_a_lock_that_has_given_up_is_not_said_to_be_trying(form, caplog, monkeyp
     monkeypatch.setattr("aioredlock_c._session.outage.LOG_THRESHOLD", 0)
 
     async def main(_):
-        settings = {"username": "nobody", "password": "wrong"} if is_permanent else {"port": port, "retry": None}
+        settings = (
+            {"username": "nobody", "password": "wrong"} if is_permanent else {"port": port, "retry": None}
+        )
         lock = form.Lock(form.client(host="127.0.0.1", **settings), "job", blocking=is_permanent)
         with pytest.raises(redis.AuthenticationError if is_permanent else redis.ConnectionError):
             await done(lock.acquire())
