@@ -33,6 +33,29 @@ async def hold():
     held.append(Lock(redis, f"lock:user:{os.getpid()}"))
     return await held[-1].acquire()
 """
+# Runs the application on a second event loop while the first is open, and on a third after both have closed.
+SEVERAL_LOOPS = """
+import asyncio
+from prometheus import REGISTRY, Lock, app, lifespan, redis
+
+def show():
+    print(*(REGISTRY.get_sample_value(name) for name in ("locks_acquired_total", "locks_held_now")))
+
+async def serve(times):
+    async with lifespan(app):
+        for _ in range(times):
+            async with Lock(redis, "lock:report"):
+                pass
+    show()
+
+async def first():
+    async with lifespan(app), Lock(redis, "lock:user:1"):
+        await asyncio.to_thread(asyncio.run, serve(5))
+    show()
+
+asyncio.run(first())
+asyncio.run(serve(2))
+"""
 
 
 def test_one_table_has_every_key_of_stats(any_server):
@@ -97,15 +120,15 @@ def test_every_worker_reports_the_sum_of_all(serve, own_server, workers):
     for number in range(25):
         assert clients[number % workers].post("/report").json() == "done"
     for client in clients:
-        assert sample(client, "locks_acquired_total") == 25
+        eventually(lambda client=client: sample(client, "locks_acquired_total") == 25, TIMEOUT)
         assert sample(client, 'lock_hold_seconds_count{kind="lock:report",outcome="released"}') == 25
-        assert sample(client, "locks_held_now") == 0
+        eventually(lambda client=client: sample(client, "locks_held_now") == 0, TIMEOUT)
 
     for client in clients:
         assert client.post("/hold").json()
     own_server.admin().client_kill_filter(_type="pubsub")  # a reconnect has no event
     eventually(lambda: sample(clients[0], "locks_reconnects_total") == workers, TIMEOUT)
-    assert [sample(client, "locks_held_now") for client in clients] == [workers] * workers
+    eventually(lambda: all(sample(client, "locks_held_now") == workers for client in clients), TIMEOUT)
 
 
 @pytest.mark.slow
@@ -116,3 +139,11 @@ def test_a_killed_worker_leaves_its_counts_but_not_its_gauges(serve):
     os.kill(pid, signal.SIGKILL)
     eventually(lambda: sample(survivor, "locks_held_now") == 0, TIMEOUT)
     assert sample(survivor, "locks_acquired_total") == 1
+
+
+@pytest.mark.slow
+def test_the_locks_of_all_event_loops_are_counted_once(programs):
+    pytest.importorskip("prometheus_client")
+    program = programs.script(SEVERAL_LOOPS)
+    assert program.wait() == 0, program.output
+    assert [line for line in program.lines if line[:1].isdigit()] == ["6.0 1.0", "6.0 0.0", "8.0 0.0"]

@@ -116,10 +116,11 @@ def test_prometheus_gets_histograms_and_counters(own_server: Server) -> None:
     async def main(module: Any) -> str:
         transport = httpx.ASGITransport(module.app)
         async with httpx.AsyncClient(transport=transport, base_url="http://test") as http:
-            assert (await http.post("/report")).json() == "done"
-            for name in ("lock:user:1", "lock:user:2", "unlisted:1", "unlisted:2"):
-                async with Lock(module.redis, name):
-                    pass
+            async with module.lifespan(module.app):
+                assert (await http.post("/report")).json() == "done"
+                for name in ("lock:user:1", "lock:user:2", "unlisted:1", "unlisted:2"):
+                    async with Lock(module.redis, name):
+                        pass
             metrics: str = (await http.get("/metrics/")).text
         await module.redis.aclose()
         return metrics
