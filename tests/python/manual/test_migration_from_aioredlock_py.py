@@ -103,4 +103,5 @@ def test_the_table_has_every_option_with_its_default() -> None:
     _, *rows = pages.Page("docs/migration/from-aioredlock-py.md").table("Option", "Default")
     documented = [(name.strip("`"), ast.literal_eval(default.strip("`"))) for name, default, _ in rows]
     _, *options = inspect.signature(Redisson).parameters.values()
-    assert documented == [(option.name, option.default) for option in options]
+    common = {"at_most", "on_lost", "stall_limit", "yield_to_pollers"}  # docs/reference/api.md has these
+    assert documented == [(option.name, option.default) for option in options if option.name not in common]
