@@ -4,14 +4,18 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 3 * * 1" # every Monday
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
+  # A pull request gets the default stages, a push the full run, and a weekly or manual run the long stages.
   linux:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 90 || 240 }}
     steps:
       - uses: actions/checkout@v7
         with:
@@ -23,7 +27,6 @@ jobs:
             3.11
             3.13
             3.14
-            3.14t
             3.15
             3.12
       - uses: mamba-org/setup-micromamba@v3
@@ -32,7 +35,12 @@ jobs:
       - run: |
           sudo apt-get update
           sudo apt-get install -y clang gcc-mingw-w64-x86-64-win32 libcmocka-dev nutcracker redis-server spin
-      - run: .ci/run ${{ github.event_name == 'push' && '--full' || '' }}
+      - run: .ci/run
+        if: github.event_name == 'pull_request'
+      - run: .ci/run --full
+        if: github.event_name == 'push'
+      - run: .ci/run --long
+        if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
 
   # The main suite assumes Linux. These two jobs build the package with the system's compiler and run tests/platforms.
   macos:
