@@ -287,7 +287,7 @@ def test_a_loss_first_seen_at_the_exit(
     run(main, any_server)
     how = (
         "its lease expired before it could be renewed. "
-        f"Look for blocking code or an outage, or use a lease longer than {EX:g} s. "
+        f"Look for blocking code, a suspended process or an outage, or use a lease longer than {EX:g} s. "
         "The rescue thread could not renew it: stall_limit was reached"
         if losing == "by expiry"
         else "somebody else has taken it"
