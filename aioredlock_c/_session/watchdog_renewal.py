@@ -93,11 +93,9 @@ async def renew_while_blocked(session: CoreSession) -> None:
             try:
                 # Connect first: a renewal counts as sent once its lease has been taken.
                 link = link or await connector.connect(backoff)
-                if (
-                    connector.started_at < route.failed_over_at
-                ):  # between long calls, an attempt takes seconds
-                    raise ConnectionError("this connection may lead to the former primary")
-                await _renew_overdue(session, link)
+                # Between calls that keep the GIL an attempt takes seconds, in which a failover may be announced.
+                if connector.started_at >= route.failed_over_at:
+                    await _renew_overdue(session, link)
                 # With Sentinel, the primary may change before the next renewal.
                 reusable = route.address is None
             except Exception as error:
