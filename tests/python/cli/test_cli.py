@@ -4,19 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import pty
 import shlex
-import shutil
-import socket
-import subprocess
 import sys
 import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
@@ -26,8 +20,9 @@ from support import fixtures
 from support.clients import Client, client_of
 from support.clusters import Cluster, call
 from support.scripted_server import CLOSE, ScriptedServer
-from support.servers import HOST, Server, free_port, running_server, start_server
-from support.waiting import aeventually, eventually
+from support.servers import HOST, Server, running_server, start_server
+from support.twemproxy import needs_twemproxy, running_twemproxy
+from support.waiting import aeventually
 
 from aioredlock_c import Lock, __version__, holders, stats, sync
 from aioredlock_c.__main__ import main
@@ -355,31 +350,16 @@ def test_progress_on_a_terminal(cli: Cli, db: Any, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("nutcracker"), reason="twemproxy is not installed")
-def test_behind_twemproxy(cli: Cli, private: Server, db: Any, tmp_path: Path) -> None:
-    port, config = free_port(), tmp_path / "proxy.yml"
-    config.write_text(
-        f"locks:\n  listen: {HOST}:{port}\n  redis: true\n  servers:\n   - {HOST}:{private.port}:1\n"
-    )
-    url = f"redis://{HOST}:{port}"
-
-    def is_listening() -> bool:
-        with suppress(OSError), socket.create_connection((HOST, port)):
-            return True
-        return False
-
-    command = ["nutcracker", "-c", str(config), "-a", HOST, "-s", str(free_port()), "-o", os.devnull]
-    with subprocess.Popen(command) as proxy:
-        try:
-            eventually(is_listening, 20)
-            for name in ("job", "job:permit-150"):
-                db.set(name, token(4), ex=TTL)
-                assert cli("who", "job", url=url)[:2] == (0, db.get(name) + "\n")
-                assert "could not be notified" in cli("release", "job", "--force", url=url).out
-            assert cli("who", "job", url=url) == (1, "nobody\n", "")
-            assert_error(cli("who", url=url), "proxy")
-        finally:
-            proxy.kill()
+@needs_twemproxy
+def test_behind_twemproxy(cli: Cli, private: Server, db: Any) -> None:
+    with running_twemproxy(private) as port:
+        url = f"redis://{HOST}:{port}"
+        for name in ("job", "job:permit-150"):
+            db.set(name, token(4), ex=TTL)
+            assert cli("who", "job", url=url)[:2] == (0, db.get(name) + "\n")
+            assert "could not be notified" in cli("release", "job", "--force", url=url).out
+        assert cli("who", "job", url=url) == (1, "nobody\n", "")
+        assert_error(cli("who", url=url), "proxy")
 
 
 cluster = fixtures.cluster
