@@ -158,8 +158,9 @@ void judge_wait_replied(struct sim *sim, struct process *process, const struct m
     /* A relay's refusal proves nothing, and a protected engine first awaits the barrier. */
     bool taken = is_refusal(message) && !process->conn->relays && !plan_protects(&sim->plan);
     /* The RENEW after a failed attempt shows neither a holder nor that attempts work again, if K is free. */
-    bool is_free = command->verb == ARL_RENEW && message->answer.value == ARL_KEY_GONE;
-    bool may_follow_refusal = process->conn->relays || plan_protects(&sim->plan);
+    bool is_free =
+        command->verb == ARL_RENEW && message->answer.value == ARL_KEY_GONE && !plan_protects(&sim->plan);
+    bool may_follow_refusal = process->conn->relays;
     for (int i = 0; i < sim->plan.tasks; i++) {
         struct task *task = &process->tasks[i];
         if (task->key != command->key)
