@@ -15,7 +15,7 @@ from support.proxied import proxy_before, via
 from support.scripted_server import CLOSE, GOOD, Asked, ScriptedServer
 from support.servers import Server, found_binaries, running_server
 
-from aioredlock_c import Redisson, Relay
+from aioredlock_c import Lock, Redisson, Relay
 from aioredlock_c._keys import queue_key
 
 NO_LUA = b"-ERR Could not find scripting engine 'lua'\r\n"
@@ -70,6 +70,19 @@ def test_a_late_error_that_the_library_ignores_is_no_refusal(run: Run, key: str)
                     assert lock is not None and lock.is_locked()
 
     run(main)
+
+
+def test_a_refusal_is_raised_while_the_application_handles_a_timeout(run: Run, key: str) -> None:
+    async def main() -> None:
+        with ScriptedServer(lambda asked: None, first=[b"-DENIED protected mode\r\n", CLOSE]) as server:
+            async with Client(host=server.host, port=server.port) as client:
+                with pytest.raises(redis.exceptions.RedisError, match="DENIED"):
+                    await Lock(client, key).acquire()
+
+    try:
+        raise TimeoutError
+    except TimeoutError:
+        run(main)
 
 
 @pytest.mark.parametrize("first", [b"-LOADING Redis is loading\r\n", None], ids=["loading", "silence"])
