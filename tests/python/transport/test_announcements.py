@@ -173,9 +173,9 @@ class Announcer(ScriptedServer):
         super().say(data)
 
     @contextlib.asynccontextmanager
-    async def followed(self, lease=120):
+    async def followed(self, lease=120, name=NAME):
         """Yield a client that holds a lock, once it listens to this sentinel."""
-        client = redis.asyncio.Sentinel([(HOST, self.port)]).master_for(NAME)
+        client = redis.asyncio.Sentinel([(HOST, self.port)]).master_for(name)
         async with Lock(client, "job", lease=lease, raise_on_release_error=False) as lock:
             self.route = lock._arl_hold.session.route
             await aeventually(lambda: self.of("SUBSCRIBE"), PATIENCE)
@@ -257,6 +257,18 @@ def test_a_malformed_announcement_moves_a_lock_only_if_the_sentinel_confirms_it(
             assert not stats(client)["reconnects"] and not caplog.records
             sentinel.primary = new
             sentinel.say(packed("message", "+switch-master", "x"))
+            await aeventually(lambda: sentinel.route.address == (HOST, new))
+
+    old, new = servers
+    with Announcer(old) as sentinel:
+        asyncio.run(main())
+
+
+def test_a_service_name_may_be_bytes(servers):
+    async def main():
+        async with sentinel.followed(name=NAME.encode()):
+            sentinel.primary = new
+            sentinel.say(announcement("+switch-master", old, new))
             await aeventually(lambda: sentinel.route.address == (HOST, new))
 
     old, new = servers
