@@ -15,7 +15,7 @@ import pytest
 from conftest import Run, run_on_loop
 from support.clients import Client, client_of, connections, make_client, value_of
 from support.servers import Server
-from support.waiting import aeventually, eventually
+from support.waiting import aeventually, eventually, other_tasks_ended
 
 from aioredlock_c import Redisson, _core, aclose
 from aioredlock_c._session import session
@@ -279,6 +279,7 @@ def test_a_waiter_of_a_closed_loop_is_collected(any_server: Server, key: str) ->
 
         async def main() -> None:
             async with Redisson(client, key=key, ex=0.5):
+                await other_tasks_ended()  # a second connection attempt, on a busy machine
                 await asyncio.sleep(0)  # no task wakes in this iteration, so the second TRY waits for its end
                 begin(Redisson(client, key=key, ex=0.5))
                 begin(waits)
@@ -303,6 +304,8 @@ def test_leases_of_a_closed_loop_end_with_their_ttl(any_server: Server, key: str
     loop = asyncio.new_event_loop()
     lock = Redisson(make_client(any_server), key=key, ex=0.5, stall_limit=60)
     assert loop.run_until_complete(lock.acquire())
+    # A slow connection attempt is joined by a second one. Closing the loop in its handshake would cause a warning.
+    loop.run_until_complete(other_tasks_ended())
     loop.close()  # without shutdown_asyncgens()
     eventually(lambda: value_of(any_server, key) is None)
 
