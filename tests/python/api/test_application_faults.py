@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from conftest import Run, keys_left, run_on_loop
 from support.clients import Client, free, held_by_another, make_client, value_of
+from support.losing import LONG_LEASE, skip_time
 from support.programs import run_clean
 from support.servers import Server
 from support.waiting import aeventually, eventually
@@ -124,7 +125,6 @@ def broken_log() -> Any:
     logger.removeHandler(handler)
 
 
-@pytest.mark.wall_clock
 def test_a_log_handler_that_raises_affects_no_lock(
     run: Run, any_server: Server, key: str, broken_log: logging.Handler
 ) -> None:
@@ -135,17 +135,19 @@ def test_a_log_handler_that_raises_affects_no_lock(
         asyncio.get_running_loop().set_exception_handler(
             lambda _, context: seen.append(str(context["exception"]))
         )
-        async with Redisson(redis, key=key, ex=0.3) as lock:
+        async with Redisson(redis, key=key, ex=LONG_LEASE) as lock:
             assert lock is not None
-            kept = Redisson(redis, key=f"{key}-kept", ex=1.5)
+            kept = Redisson(redis, key=f"{key}-kept", ex=5 * LONG_LEASE)
             assert await kept.acquire()
-            successor = Redisson(redis, key=key, retry_count=None)
+            successor = Redisson(redis, key=key, ex=5 * LONG_LEASE, retry_count=None)
             waits = asyncio.create_task(successor.acquire())
             await asyncio.sleep(0)
             free(any_server, key)
+            skip_time(LONG_LEASE / 2)  # until a renewal
             await aeventually(lambda: not lock.is_locked())
             assert await waits is True
             left = kept.remaining()
+            skip_time(2 * LONG_LEASE)
             await aeventually(lambda: kept.remaining() > left)  # renewed
             assert value_of(any_server, kept.key) == kept.uuid()
             await kept.release()

@@ -12,7 +12,7 @@ import pytest
 import redis.asyncio
 from conftest import Run
 from support.clients import Client, free, held_by_another, on_server
-from support.losing import outlive, told, until_lost
+from support.losing import LONG_LEASE, outlive, skip_time, told, until_lost
 from support.proxied import proxy_before, via
 from support.servers import Server
 from support.waiting import aeventually, iterations
@@ -25,19 +25,18 @@ EX = 0.3
 # ---- ensure_held ----
 
 
-@pytest.mark.wall_clock
 def test_ensure_held_checks_the_remaining_time(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
-        async with Redisson(redis, key=key, ex=10) as lock:
+        async with Redisson(redis, key=key, ex=1000) as lock:
             assert lock is not None
-            lock.ensure_held(9)
-            lock.ensure_held(seconds=6)
+            lock.ensure_held(900)
+            lock.ensure_held(seconds=600)
             lock.ensure_held(seconds=None)
-            with pytest.raises(LockLostError, match=rf"{key}.*9\.\d+ s.*15\.000 s"):
-                lock.ensure_held(15)
+            with pytest.raises(LockLostError, match=rf"{key}.*9\d\d\.\d+ s.*1500\.000 s"):
+                lock.ensure_held(1500)
             assert lock.is_locked()  # nothing was lost
-            await lock.extend(30)
-            lock.ensure_held(15)
+            await lock.extend(3000)
+            lock.ensure_held(1500)
             assert lock.is_locked()
 
     run(main, any_server)
@@ -147,20 +146,22 @@ def test_a_deletion_is_reported_within_one_renewal_interval(
 
 async def by_overwriting(server: Server, lock: Redisson) -> None:
     held_by_another(server, lock.key)
-    await aeventually(lambda: not lock.is_locked(), 2)
+    skip_time(LONG_LEASE / 2)  # until a renewal
+    await aeventually(lambda: not lock.is_locked())
 
 
 async def by_a_flush(server: Server, lock: Redisson) -> None:
     server.admin().flushall()
-    await aeventually(lambda: not lock.is_locked(), 2)
+    skip_time(LONG_LEASE / 2)  # until a renewal
+    await aeventually(lambda: not lock.is_locked())
 
 
 async def by_expiry(server: Server, lock: Redisson) -> None:
-    outlive(lock)
+    outlive(server, lock)
 
 
 async def by_expiry_seen_by_the_loop(server: Server, lock: Redisson) -> None:
-    outlive(lock)
+    outlive(server, lock)
     await iterations(5)
 
 
@@ -175,21 +176,21 @@ Losing = Callable[[Server, Redisson], Awaitable[None]]
 
 
 @pytest.mark.parametrize("losing", LOSSES)
-@pytest.mark.wall_clock
 def test_a_loss_is_logged_once_and_is_final(
     run: Run, any_server: Server, key: str, losing: Losing, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(redis: Client) -> None:
-        async with Redisson(redis, key=key, ex=EX, stall_limit=0) as lock:
+        async with Redisson(redis, key=key, ex=LONG_LEASE, stall_limit=0) as lock:
             assert lock is not None
             token = lock.uuid()
             await losing(any_server, lock)
             # Restoring the key with the same token does not revive the hold.
             any_server.admin().set(on_server(key), token, px=60_000)
-            for _ in range(40):
+            for _ in range(8):
                 assert not lock.is_locked() and lock.remaining() == 0.0
                 with pytest.raises(LockLostError, match="was lost: "):
                     lock.ensure_held()
+                skip_time(LONG_LEASE / 6)
                 await asyncio.sleep(0.01)
             with pytest.raises(LockLostError, match="was lost: "):
                 await lock.extend(5)
@@ -204,12 +205,11 @@ def test_a_loss_is_logged_once_and_is_final(
 
 
 @pytest.mark.parametrize("losing", LOSSES)
-@pytest.mark.wall_clock
 def test_release_after_a_loss_raises_and_the_object_is_reusable(
     run: Run, any_server: Server, key: str, losing: Losing
 ) -> None:
     async def main(redis: Client) -> None:
-        lock = Redisson(redis, key=key, ex=EX, stall_limit=0)
+        lock = Redisson(redis, key=key, ex=LONG_LEASE, stall_limit=0)
         assert await lock.acquire()
         await losing(any_server, lock)
         with pytest.raises(LockLostError, match=key):
@@ -225,16 +225,15 @@ def test_release_after_a_loss_raises_and_the_object_is_reusable(
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_a_loss_first_seen_by_the_release(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """release() raises after an expiry and after a takeover. Both are also logged."""
 
     async def main(redis: Client) -> None:
-        lock = Redisson(redis, key=key, ex=EX, stall_limit=0)
+        lock = Redisson(redis, key=key, ex=LONG_LEASE, stall_limit=0)
         assert await lock.acquire()
-        outlive(lock)
+        outlive(any_server, lock)
         with pytest.raises(LockLostError, match="was lost: "):
             await lock.release()
         assert await lock.acquire()
@@ -250,17 +249,18 @@ def test_a_loss_first_seen_by_the_release(
 
 
 @pytest.mark.parametrize("told_by", ["on_lost", "release", "nothing"])
-@pytest.mark.wall_clock
 def test_a_lock_with_a_timeout_logs_only_a_loss_that_nothing_else_reports(
     run, any_server, key, told_by, caplog
 ):
     async def main(redis):
         on_lost = (lambda *_: None) if told_by == "on_lost" else None
-        lock = Lock(redis, key, timeout=60 if told_by == "release" else EX, on_lost=on_lost)
+        lock = Lock(redis, key, timeout=LONG_LEASE, on_lost=on_lost)
         assert await lock.acquire()
         if told_by == "release":
             await redis.delete(key)
         else:
+            skip_time(LONG_LEASE)
+            any_server.admin().delete(key)
             await aeventually(lambda: stats(redis)["lost"])
             await iterations(3)
         with pytest.raises(LockLostError):
@@ -270,16 +270,18 @@ def test_a_lock_with_a_timeout_logs_only_a_loss_that_nothing_else_reports(
     assert len(told(caplog)) == (told_by == "nothing")
 
 
-@pytest.mark.parametrize("losing", ["by expiry", "by the server"])
-@pytest.mark.wall_clock
+@pytest.mark.parametrize("losing", [pytest.param("by expiry", marks=pytest.mark.wall_clock), "by the server"])
 def test_a_loss_first_seen_at_the_exit(
     run: Run, any_server: Server, key: str, losing: str, caplog: pytest.LogCaptureFixture
 ) -> None:
+    """The rescue thread notes why it does not renew while it sees the lease run out, so this takes real time."""
+    ex = EX if losing == "by expiry" else LONG_LEASE
+
     async def main(redis: Client) -> None:
-        async with Redisson(redis, key=key, ex=EX, stall_limit=0) as lock:
+        async with Redisson(redis, key=key, ex=ex, stall_limit=0) as lock:
             assert lock is not None
             if losing == "by expiry":
-                outlive(lock)
+                time.sleep(lock.remaining() + 0.003)
             else:
                 held_by_another(any_server, key)
         free(any_server, key)

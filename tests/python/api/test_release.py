@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import uuid
 from datetime import timedelta
 
 import pytest
 from conftest import Run
 from support.clients import Client, free, held_by_another, on_server, value_of
+from support.losing import LONG_LEASE, skip_time
 from support.servers import Server
 from support.waiting import aeventually, iterations
 
@@ -205,19 +207,20 @@ def test_a_second_entry_while_acquiring_raises_and_harms_nothing(
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_an_object_stays_in_use_after_a_loss_until_its_block_ends(
     run: Run, any_server: Server, key: str
 ) -> None:
     async def main(redis: Client) -> None:
-        lock = Redisson(redis, key=key, ex=0.3)
+        lock = Redisson(redis, key=key, ex=LONG_LEASE)
         async with lock:
             free(any_server, key)
+            skip_time(LONG_LEASE / 2)  # until a renewal
             await aeventually(lambda: not lock.is_locked())
             with pytest.raises(RuntimeError, match="in use"):
                 await lock.acquire()
         assert await lock.acquire() is True  # the block has ended
         free(any_server, key)
+        skip_time(LONG_LEASE / 2)
         await aeventually(lambda: not lock.is_locked())
         assert await lock.acquire() is True  # after acquire() a lost lease ends the hold
         await lock.release()
@@ -225,14 +228,14 @@ def test_an_object_stays_in_use_after_a_loss_until_its_block_ends(
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_repr_shows_the_state_and_the_remaining_time(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key)
         async with lock:
-            text = repr(lock)
+            most, text, least = lock.remaining(), repr(lock), lock.remaining()
             assert repr(key) in text and "held" in text and "not held" not in text
-            assert any(figure in text for figure in ("10.0", "9.9", "9.8", "9.7"))
+            shown = float(re.search(r"\d+\.\d+", text).group())
+            assert least - 0.1 <= shown <= most + 0.1
         assert "not held" in repr(lock)
 
     run(main, any_server)

@@ -15,15 +15,14 @@ import pytest
 import redis.asyncio
 from conftest import Run
 from support.clients import Client, free, held_by_another, value_of
-from support.losing import outlive
+from support.losing import LONG_LEASE, outlive, skip_time
 from support.programs import run_clean
 from support.proxied import proxy_before, via
 from support.servers import Server
-from support.waiting import aeventually, iterations
+from support.waiting import HANG_TIMEOUT, aeventually, iterations
 
-from aioredlock_c import Lock, LockLostError, LockNotOwnedError, Redisson, aclose
+from aioredlock_c import Lock, LockLostError, LockNotOwnedError, Redisson, aclose, stats
 
-EX = 0.3
 Calls = list[tuple[Redisson, LockLostError]]
 
 
@@ -37,14 +36,13 @@ def recorder() -> tuple[Calls, Callable[[Redisson, LockLostError], None]]:
     return calls, on_lost
 
 
-@pytest.mark.wall_clock
 def test_the_callback_runs_for_each_lost_hold_of_one_object(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         calls, on_lost = recorder()
-        lock = Redisson(redis, key=key, ex=EX, on_lost=on_lost, stall_limit=0)
+        lock = Redisson(redis, key=key, ex=LONG_LEASE, on_lost=on_lost, stall_limit=0)
         for count in (1, 2, 3):
             assert await lock.acquire()
-            outlive(lock)
+            outlive(any_server, lock)
             assert not lock.is_locked()
             await iterations(3)
             assert len(calls) == count
@@ -67,7 +65,7 @@ def test_the_callback_never_runs_inside_a_method_call(
     async def main(redis: Client) -> None:
         inside = False
         calls: list[bool] = []
-        lock = Redisson(redis, key=key, ex=EX, on_lost=lambda *_: calls.append(inside), stall_limit=0)
+        lock = Redisson(redis, key=key, ex=LONG_LEASE, on_lost=lambda *_: calls.append(inside), stall_limit=0)
 
         async def call_method() -> None:
             nonlocal inside
@@ -87,7 +85,7 @@ def test_the_callback_never_runs_inside_a_method_call(
             await lock.__aenter__()
         else:
             assert await lock.acquire()
-        outlive(lock)
+        outlive(any_server, lock)
         await call_method()
         assert calls == []
         await iterations(5)
@@ -96,23 +94,22 @@ def test_the_callback_never_runs_inside_a_method_call(
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_the_callback_runs_even_if_the_hold_has_ended_meanwhile(
     run: Run, any_server: Server, key: str
 ) -> None:
     async def main(redis: Client) -> None:
         calls, on_lost = recorder()
-        async with Redisson(redis, key=key, ex=EX, on_lost=on_lost, stall_limit=0) as lock:
+        async with Redisson(redis, key=key, ex=LONG_LEASE, on_lost=on_lost, stall_limit=0) as lock:
             assert lock is not None
-            outlive(lock)
+            outlive(any_server, lock)
             assert not lock.is_locked()
         assert calls == []
         await iterations(3)
         assert [item[0] for item in calls] == [lock]
 
-        second = Redisson(redis, key=key, ex=EX, on_lost=on_lost, stall_limit=0)
+        second = Redisson(redis, key=key, ex=LONG_LEASE, on_lost=on_lost, stall_limit=0)
         assert await second.acquire()
-        outlive(second)
+        outlive(any_server, second)
         assert not second.is_locked()
         assert await second.acquire()  # the same object holds again, and that hold is not lost
         await iterations(3)
@@ -127,9 +124,9 @@ def test_the_callback_runs_even_if_the_hold_has_ended_meanwhile(
 def test_the_lock_is_kept_alive_until_the_callback_runs(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         calls, on_lost = recorder()
-        lock: Redisson | None = Redisson(redis, key=key, ex=EX, on_lost=on_lost, stall_limit=0)
+        lock: Redisson | None = Redisson(redis, key=key, ex=LONG_LEASE, on_lost=on_lost, stall_limit=0)
         assert lock is not None and await lock.acquire()
-        outlive(lock)
+        outlive(any_server, lock)
         assert not lock.is_locked()
         alive = weakref.ref(lock)
         lock = None
@@ -145,7 +142,6 @@ def test_the_lock_is_kept_alive_until_the_callback_runs(run: Run, any_server: Se
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_the_callback_runs_in_the_context_of_the_acquire(run: Run, any_server: Server, key: str) -> None:
     variable: contextvars.ContextVar[str] = contextvars.ContextVar("variable", default="none")
     seen: list[str] = []
@@ -162,11 +158,11 @@ def test_the_callback_runs_in_the_context_of_the_acquire(run: Run, any_server: S
         async def on_lost_too(lock: Redisson, error: LockLostError) -> None:
             seen.append(variable.get())
 
-        one = Redisson(redis, key=f"{key}-1", ex=EX, on_lost=on_lost, stall_limit=0)
-        two = Redisson(redis, key=f"{key}-2", ex=EX, on_lost=on_lost_too, stall_limit=0)
+        one = Redisson(redis, key=f"{key}-1", ex=LONG_LEASE, on_lost=on_lost, stall_limit=0)
+        two = Redisson(redis, key=f"{key}-2", ex=LONG_LEASE, on_lost=on_lost_too, stall_limit=0)
         await asyncio.gather(acquiring(one), acquiring(two))
         variable.set("the observer")
-        outlive(two)
+        outlive(any_server, two)
         assert not one.is_locked() and not two.is_locked()
         await aeventually(lambda: len(seen) == 2)
         assert variable.get() == "the observer"
@@ -195,18 +191,18 @@ def test_the_task_of_an_async_callback_is_kept_alive_until_it_ends(
             await future
             ended.set()
 
-        lock = Redisson(redis, key=key, ex=EX, on_lost=on_lost, stall_limit=0)
+        lock = Redisson(redis, key=key, ex=LONG_LEASE, on_lost=on_lost, stall_limit=0)
         assert await lock.acquire()
-        outlive(lock)
+        outlive(any_server, lock)
         assert not lock.is_locked()
         del lock
-        await asyncio.wait_for(begun.wait(), 5)
+        await asyncio.wait_for(begun.wait(), HANG_TIMEOUT)
         await aclose(redis)
         gc.collect()
         future = waiting[0]()
         assert future is not None
         future.set_result(None)
-        await asyncio.wait_for(ended.wait(), 5)
+        await asyncio.wait_for(ended.wait(), HANG_TIMEOUT)
         del future
         await iterations(3)
         gc.collect()
@@ -215,18 +211,20 @@ def test_the_task_of_an_async_callback_is_kept_alive_until_it_ends(
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_the_callback_can_acquire_again_except_inside_a_block(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         results: list[bool] = []
 
         async def on_lost(lock: Redisson, error: LockLostError) -> None:
-            results.append(await lock.acquire())
+            results.append(await lock.acquire(blocking_timeout=HANG_TIMEOUT))
 
-        lock = Redisson(redis, key=key, ex=EX, on_lost=on_lost)
+        lock = Redisson(redis, key=key, ex=LONG_LEASE, on_lost=on_lost)
         assert await lock.acquire()
         token = lock.uuid()
-        held_by_another(any_server, key, 0.5)
+        held_by_another(any_server, key)
+        skip_time(LONG_LEASE / 2)  # until a renewal
+        await aeventually(lambda: stats(redis)["waiting_now"])
+        free(any_server, key)
         await aeventually(lambda: results)
         assert results == [True]
         assert lock.is_locked() and lock.uuid() != token
@@ -242,9 +240,10 @@ def test_the_callback_can_acquire_again_except_inside_a_block(run: Run, any_serv
             except RuntimeError as error_of_acquire:
                 refused.append(type(error_of_acquire))
 
-        async with Redisson(redis, key=key, ex=EX, on_lost=inside_a_block) as entered:
+        async with Redisson(redis, key=key, ex=LONG_LEASE, on_lost=inside_a_block) as entered:
             held = entered is not None
             free(any_server, key)
+            skip_time(LONG_LEASE / 2)
             await aeventually(lambda: refused)
         assert held and refused == [RuntimeError]
 
@@ -256,7 +255,6 @@ class BrokenError(Exception):
 
 
 @pytest.mark.parametrize("kind", ["function", "coroutine", "returns a value"])
-@pytest.mark.wall_clock
 def test_an_exception_goes_to_the_loops_handler(run: Run, any_server: Server, key: str, kind: str) -> None:
     async def main(redis: Client) -> None:
         contexts: list[dict[str, Any]] = []
@@ -271,9 +269,9 @@ def test_an_exception_goes_to_the_loops_handler(run: Run, any_server: Server, ke
                 raise BrokenError(lock.key)
             return failing(lock, error) if kind == "coroutine" else object()
 
-        lock = Redisson(redis, key=key, ex=EX, on_lost=on_lost, stall_limit=0)
+        lock = Redisson(redis, key=key, ex=LONG_LEASE, on_lost=on_lost, stall_limit=0)
         assert await lock.acquire()
-        outlive(lock)
+        outlive(any_server, lock)
         assert not lock.is_locked()
         await iterations(6)
         gc.collect()
@@ -301,9 +299,9 @@ def test_a_cancelled_callback_task_is_not_an_error(run: Run, any_server: Server,
             tasks.append(task)
             await asyncio.sleep(60)
 
-        lock = Redisson(redis, key=key, ex=EX, on_lost=on_lost, stall_limit=0)
+        lock = Redisson(redis, key=key, ex=LONG_LEASE, on_lost=on_lost, stall_limit=0)
         assert await lock.acquire()
-        outlive(lock)
+        outlive(any_server, lock)
         assert not lock.is_locked()
         await aeventually(lambda: tasks)
         tasks[0].cancel()
@@ -319,10 +317,14 @@ def test_a_loss_found_by_another_thread_is_reported_on_the_loop(
     async def main(redis: Client) -> None:
         threads: list[int] = []
         lock = Redisson(
-            redis, key=key, ex=EX, on_lost=lambda *_: threads.append(threading.get_ident()), stall_limit=0
+            redis,
+            key=key,
+            ex=LONG_LEASE,
+            on_lost=lambda *_: threads.append(threading.get_ident()),
+            stall_limit=0,
         )
         assert await lock.acquire()
-        outlive(lock)
+        outlive(any_server, lock)
         observer = threading.Thread(target=lock.is_locked)
         observer.start()
         observer.join()
@@ -389,14 +391,14 @@ def test_cancel_needs_python_3_11() -> None:
             Redisson(client, on_lost="cancel")
 
 
-@pytest.mark.wall_clock
 def test_a_release_or_aclose_is_not_reported_as_a_loss(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(redis: Client) -> None:
         calls, on_lost = recorder()
-        async with Redisson(redis, key=key, ex=1.5, on_lost=on_lost):
-            await asyncio.sleep(0.6)  # it is renewed
+        async with Redisson(redis, key=key, ex=LONG_LEASE, on_lost=on_lost):
+            skip_time(LONG_LEASE / 2)
+            await aeventually(lambda: stats(redis)["renewals"] or stats(redis)["standby_renewals"])
         async with Redisson(redis, key=key, on_lost=on_lost) as lock:
             assert lock is not None
             await aclose(redis)  # the application has ended the hold itself
@@ -410,14 +412,13 @@ def test_a_release_or_aclose_is_not_reported_as_a_loss(
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_a_cycle_through_the_callback_is_collected(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         alive: list[weakref.ref[Any]] = []
 
         def cycle(lost: bool) -> Redisson:
             locks: list[Redisson] = []
-            lock = Redisson(redis, key=key, ex=EX, on_lost=lambda *_: locks, stall_limit=0)
+            lock = Redisson(redis, key=key, ex=LONG_LEASE, on_lost=lambda *_: locks, stall_limit=0)
             locks.append(lock)
             alive.append(weakref.ref(lock))
             return lock
@@ -429,7 +430,7 @@ def test_a_cycle_through_the_callback_is_collected(run: Run, any_server: Server,
         del used
         lost = cycle(True)
         assert await lost.acquire()
-        outlive(lost)
+        outlive(any_server, lost)
         assert not lost.is_locked()
         await iterations(3)
         del lost

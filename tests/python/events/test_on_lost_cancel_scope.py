@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 from conftest import Run
-from support.clients import Client, free, held_by_another, value_of
-from support.losing import assert_no_cancellation_pending, outlive, told
+from support.clients import Client, free, held_by_another, on_server, value_of
+from support.losing import LONG_LEASE, assert_no_cancellation_pending, outlive, skip_time, told
 from support.proxied import proxy_before, via
 from support.servers import Server
-from support.waiting import aeventually, iterations
+from support.waiting import HANG_TIMEOUT, aeventually, iterations
 
 from aioredlock_c import Lock, LockLostError, Redisson, aclose
 
@@ -26,19 +26,16 @@ if sys.version_info < (3, 11):
 
 pytestmark = pytest.mark.portable
 
-EX = 0.2
-
 
 def make(redis: Any, key: str, **options: Any) -> Redisson:
-    """Return a lock that the watchdog thread does not renew, so that blocking the loop loses it."""
-    return Redisson(redis, key=key, **{"ex": EX, "on_lost": "cancel", "stall_limit": 0, **options})
+    """Return a lock that the watchdog thread does not renew, so that `outlive` loses it."""
+    return Redisson(redis, key=key, **{"ex": LONG_LEASE, "on_lost": "cancel", "stall_limit": 0, **options})
 
 
 # ---- several locks of one task ----
 
 
 @pytest.mark.parametrize("depth", [2, 3])
-@pytest.mark.wall_clock
 def test_the_outermost_of_several_lost_locks_raises(
     run: Run, any_server: Server, key: str, depth: int, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -47,7 +44,7 @@ def test_the_outermost_of_several_lost_locks_raises(
 
         async def enter(inner: list[Redisson]) -> None:
             if not inner:
-                outlive(*locks)
+                outlive(any_server, *locks)
                 await asyncio.sleep(10)
                 return
             async with inner[0]:
@@ -62,18 +59,17 @@ def test_the_outermost_of_several_lost_locks_raises(
 
 
 @pytest.mark.parametrize("which", ["inner", "outer"])
-@pytest.mark.wall_clock
 def test_the_loss_of_one_nested_lock_ends_both_blocks(
     run: Run, any_server: Server, key: str, which: str
 ) -> None:
     async def main(redis: Client) -> None:
-        outer = make(redis, f"{key}-outer", ex=EX if which == "outer" else 10)
-        inner = make(redis, f"{key}-inner", ex=EX if which == "inner" else 10)
+        outer = make(redis, f"{key}-outer", ex=LONG_LEASE * (1 if which == "outer" else 10))
+        inner = make(redis, f"{key}-inner", ex=LONG_LEASE * (1 if which == "inner" else 10))
         with pytest.raises(LockLostError, match=f"{key}-{which}"):
             async with outer:
                 try:
                     async with inner:
-                        outlive(outer if which == "outer" else inner)
+                        outlive(any_server, outer if which == "outer" else inner)
                         await asyncio.sleep(10)
                 finally:
                     assert outer.is_locked() == (which == "inner")
@@ -126,7 +122,6 @@ def test_acquire_raises_because_it_has_no_block_to_cancel(
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_entering_outside_a_task_raises(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = make(redis, key)
@@ -153,14 +148,14 @@ def test_a_block_without_the_lock_is_not_cancelled(run: Run, any_server: Server,
         held_by_another(any_server, key)
         async with make(redis, key, retry_count=1) as lock:
             assert lock is None
-            await asyncio.sleep(2 * EX)
+            skip_time(2 * LONG_LEASE)
+            await iterations(5)
         free(any_server, key)
         await assert_no_cancellation_pending()
 
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_aclose_does_not_cancel_the_block(
     run: Run, any_server: Server, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -168,7 +163,8 @@ def test_aclose_does_not_cancel_the_block(
         async with make(redis, key) as lock:
             assert lock is not None
             await aclose(redis)
-            await asyncio.sleep(2 * EX)
+            skip_time(2 * LONG_LEASE)
+            await iterations(5)
             assert not lock.is_locked()
         await assert_no_cancellation_pending()
 
@@ -196,7 +192,6 @@ def test_the_lock_does_not_keep_the_task(run: Run, any_server: Server, key: str)
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_a_pending_cancellation_spares_the_next_block_of_the_object(
     run: Run, any_server: Server, key: str
 ) -> None:
@@ -217,7 +212,7 @@ def test_a_pending_cancellation_spares_the_next_block_of_the_object(
 
                 loop.call_soon(resume)
                 await resumed
-                outlive(lock)
+                outlive(any_server, lock)
                 observer = threading.Thread(target=lock.is_locked)
                 observer.start()
                 observer.join()
@@ -260,7 +255,7 @@ def test_the_block_is_cancelled_whatever_it_awaits(
         lock = make(redis, key)
         with pytest.raises(LockLostError):
             async with lock:
-                outlive(lock)
+                outlive(any_server, lock)
                 await waiting()
         await assert_no_cancellation_pending()
 
@@ -273,7 +268,7 @@ def test_a_block_that_waits_for_another_lock_is_cancelled(run: Run, any_server: 
         lock = make(redis, key)
         with pytest.raises(LockLostError, match=rf"{key}'"):
             async with lock:
-                outlive(lock)
+                outlive(any_server, lock)
                 async with Redisson(redis, key=f"{key}-other", retry_count=None):
                     raise AssertionError("another holds it")
         free(any_server, f"{key}-other")
@@ -282,7 +277,6 @@ def test_a_block_that_waits_for_another_lock_is_cancelled(run: Run, any_server: 
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_many_blocks_lose_their_locks_at_once(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         entered = 0
@@ -290,9 +284,9 @@ def test_many_blocks_lose_their_locks_at_once(run: Run, any_server: Server, key:
         async def body(number: int) -> str:
             nonlocal entered
             try:
-                async with make(redis, f"{key}-{number}", ex=0.5):
+                async with make(redis, f"{key}-{number}"):
                     entered += 1
-                    await asyncio.sleep(10)
+                    await asyncio.sleep(HANG_TIMEOUT)
             except LockLostError:
                 await iterations(2)
                 return "lost"
@@ -300,8 +294,9 @@ def test_many_blocks_lose_their_locks_at_once(run: Run, any_server: Server, key:
 
         tasks = [asyncio.create_task(body(number)) for number in range(200)]
         await aeventually(lambda: entered == 200)
-        time.sleep(0.6)
+        skip_time(LONG_LEASE)
         assert await asyncio.gather(*tasks) == ["lost"] * 200
+        any_server.admin().delete(*(on_server(f"{key}-{number}") for number in range(200)))
 
     run(main, any_server)
 
@@ -314,7 +309,7 @@ if sys.version_info >= (3, 12):
 
             async def body() -> None:
                 async with lock:
-                    outlive(lock)
+                    outlive(any_server, lock)
                     await asyncio.sleep(10)
 
             task = asyncio.Task(body(), loop=asyncio.get_running_loop(), eager_start=True)

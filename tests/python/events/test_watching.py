@@ -14,6 +14,7 @@ import redis.asyncio
 import redis.exceptions
 from conftest import Run
 from support.clients import Client, client_of
+from support.losing import LONG_LEASE, skip_time
 from support.servers import Server, free_port
 from support.waiting import aeventually
 
@@ -67,19 +68,20 @@ def test_events_report_the_outcome_and_duration_of_waits_and_holds(
 
 
 @pytest.mark.parametrize("released", [True, False])
-@pytest.mark.wall_clock
 def test_a_loss_is_reported_once(run: Run, any_server: Server, key: str, seen: Seen, released: bool) -> None:
     """Either the release or an earlier renewal detects the loss."""
 
     async def main(client: Client) -> None:
         with pytest.raises(LockLostError):
-            async with Lock(client, key, timeout=0.2, renew=True) as lock:
-                await client.set(key, "somebody else", px=1000)
+            async with Lock(client, key, timeout=LONG_LEASE, renew=True) as lock:
+                await client.set(key, "somebody else")
                 if not released:
+                    skip_time(LONG_LEASE / 2)  # until a renewal
                     await aeventually(lambda: not lock.is_locked())
                     assert seen.outcomes[-1] == ("hold", "taken")
 
     run(main, any_server)
+    assert any_server.admin().delete(key)
     assert seen.outcomes == [ONCE[0], ("hold", "taken")]
 
 
@@ -187,7 +189,6 @@ def test_a_stopped_watcher_receives_no_more_events(run: Run, any_server: Server,
     assert second.outcomes == [ONCE[0], ("hold", "deleted")]
 
 
-@pytest.mark.wall_clock
 def test_the_callback_runs_in_the_context_of_the_acquire(run: Run, any_server: Server, key: str) -> None:
     """Tracing needs this to find the parent of a span. It applies to synchronous locks too."""
     request: contextvars.ContextVar[str] = contextvars.ContextVar("request", default="none")
@@ -196,9 +197,11 @@ def test_the_callback_runs_in_the_context_of_the_acquire(run: Run, any_server: S
 
     async def main(client: Client) -> None:
         request.set("first")
-        lock = Lock(client, key, timeout=0.1)
+        lock = Lock(client, key, timeout=LONG_LEASE)
         await lock.acquire()
         request.set("second")
+        skip_time(LONG_LEASE)
+        any_server.admin().delete(key)
         await aeventually(lambda: len(received) == 2)
 
     def synchronous() -> None:

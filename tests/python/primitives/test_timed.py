@@ -7,6 +7,7 @@ import redis.exceptions
 from support.clients import client_of
 from support.exclusion import assert_exclusive
 from support.forms import done
+from support.losing import LONG_LEASE, skip_time
 from support.waiting import aeventually, eventually
 
 from aioredlock_c import Lock, LockLostError, Relay, _core, aclose, stats, testing
@@ -45,12 +46,12 @@ def test_the_hold_follows_a_shorter_ttl(run, server, key):
     run(main, server)
 
 
-@pytest.mark.wall_clock
 def test_the_key_is_left_to_the_server_at_the_limit(run, any_server, key):
     async def main(client):
-        lock = await hold(client, key, timeout=1)
-        assert any_server.admin().expire(key, 60)
-        eventually(lambda: not lock.is_locked())  # blocks the loop, so no check sees the extension
+        lock = await hold(client, key, timeout=LONG_LEASE)
+        assert any_server.admin().expire(key, HOUR)
+        skip_time(LONG_LEASE)  # no check sees the extension
+        assert not lock.is_locked()
         assert_exclusive(not await Lock(client, key, timeout=1).acquire(blocking=False))
         assert await client.delete(key)
 

@@ -11,9 +11,10 @@ import pytest
 from conftest import Run
 from support.clients import Client, free, held_by_another, on_server, value_of
 from support.exclusion import assert_exclusive
+from support.losing import LONG_LEASE, skip_time
 from support.monitor import Monitor
 from support.servers import Server
-from support.waiting import aeventually, iterations, takes
+from support.waiting import EVENT_TIMEOUT, aeventually, iterations, takes
 
 from aioredlock_c import LockNotOwnedError, Redisson
 
@@ -234,15 +235,15 @@ def test_a_lease_longer_than_the_waiters_ex_is_not_handed_off(run: Run, any_serv
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_a_lost_lease_is_not_handed_off(run: Run, server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
-        first, second = waiters(redis, key, 2, ex=0.6)
+        first, second = waiters(redis, key, 2, ex=LONG_LEASE)
         async with first:
             (task,) = await start_waiting([second])
             free(server, key)
+            skip_time(LONG_LEASE / 2)  # until a renewal
             # The waiter proceeds at once, although the former holder is still in its block.
-            assert await asyncio.wait_for(task, 2) is True
+            assert await asyncio.wait_for(task, EVENT_TIMEOUT) is True
             assert_exclusive(not first.is_locked())
             assert second.uuid() != first.uuid()
             assert value_of(server, key) == second.uuid()

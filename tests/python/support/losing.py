@@ -8,13 +8,31 @@ from typing import Any
 
 import pytest
 
-from aioredlock_c import Redisson
+from aioredlock_c import Redisson, _core
+from aioredlock_c._compat import clock
+from support.servers import Server
 from support.waiting import iterations
 
+LONG_LEASE = 60  # seconds; a busy machine does not use it up, so it ends only by `skip_time` or `outlive`
+TIMER_DELAY = 0.003  # seconds of real time until an overdue timer is due on either kind of loop
 
-def outlive(*locks: Redisson) -> None:
-    """Block the loop until the leases have expired. The locks need `stall_limit=0`, or the watchdog renews them."""
-    time.sleep(max(lock.remaining() for lock in locks) + 0.003)
+
+def skip_time(seconds: float) -> None:
+    """Advance the clock of leases and the running loop's lock timers, as if that loop had been blocked.
+
+    The server's clock does not move. A command that is unanswered at this moment may time out.
+    """
+    _core._skip(seconds)
+    for session in _core._sessions():
+        if session.loop is asyncio.get_running_loop() and session._timer is not None:
+            session._arm(session._timer_deadline - seconds - clock.monotonic())
+    time.sleep(TIMER_DELAY)
+
+
+def outlive(server: Server, *locks: Redisson) -> None:
+    """Let the leases and their keys expire at once. The locks need `stall_limit=0`, or the watchdog renews them."""
+    skip_time(max(lock.remaining() for lock in locks))
+    server.admin().delete(*(lock.name for lock in locks))
 
 
 async def until_lost(lock: Redisson, end: float) -> None:

@@ -17,7 +17,7 @@ import pytest
 import redis.exceptions
 from conftest import Run
 from support.clients import Client, on_server
-from support.losing import told
+from support.losing import LONG_LEASE, skip_time, told
 from support.servers import Server
 from support.waiting import aeventually
 
@@ -102,16 +102,16 @@ def test_a_lease_is_renewed(run: Run, client: Any) -> None:
     run(main)
 
 
-@pytest.mark.wall_clock
 def test_a_loss_is_reported_with_its_reason(run: Run, client: Any) -> None:
     async def main() -> None:
-        lock = Redisson(client, key="x", ex=1)
+        lock = Redisson(client, key="x", ex=LONG_LEASE)
         for command, reason in (
             (("DEL", on_server("x")), "deleted"),
             (("SET", on_server("x"), "another"), "taken"),
         ):
             assert await lock.acquire()
             await client.execute_command(*command)
+            skip_time(LONG_LEASE / 2)  # until a renewal
             await aeventually(lambda: not lock.is_locked())
             with pytest.raises(LockLostError) as caught:
                 await lock.release()
