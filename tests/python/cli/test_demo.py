@@ -5,7 +5,9 @@ import re
 import signal
 import subprocess
 import sys
+import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -21,14 +23,21 @@ COMMAND = [sys.executable, "-m", "aioredlock_c", "demo"]
 TIMEOUT = 100  # seconds; a busy machine needs a long time to start the three interpreters
 
 
+@pytest.fixture
+def short_path() -> Iterator[Path]:
+    """A directory for the demo's Unix socket, whose path may have only about 100 bytes. `tmp_path` can be too long."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        yield Path(directory)
+
+
 def demo(*arguments: str) -> "subprocess.CompletedProcess[str]":
     return subprocess.run([*COMMAND, *arguments], capture_output=True, text=True, timeout=120)
 
 
 @pytest.mark.slow
 @pytest.mark.mutual_exclusion
-def test_counts_are_exact_and_both_locks_are_reported(tmp_path: Path) -> None:
-    environment = {**os.environ, "TMPDIR": str(tmp_path)}
+def test_counts_are_exact_and_both_locks_are_reported(short_path: Path) -> None:
+    environment = {**os.environ, "TMPDIR": str(short_path)}
     run = subprocess.run(
         [*COMMAND, "--times", "2"], capture_output=True, text=True, timeout=120, env=environment
     )
@@ -37,7 +46,7 @@ def test_counts_are_exact_and_both_locks_are_reported(tmp_path: Path) -> None:
     assert re.search(r"aioredlock_c +counted to 80 of 80 in [\d.]+ s", run.stdout)
     assert re.search(r"redis-py's Lock +counted to 80 of 80 in [\d.]+ s", run.stdout)
     assert "Next steps" in run.stdout
-    assert list(tmp_path.iterdir()) == [], "the server's folder is left"
+    assert list(short_path.iterdir()) == [], "the server's folder is left"
 
 
 @pytest.mark.slow
@@ -73,14 +82,14 @@ def test_an_unreachable_server_is_one_line_without_the_password(url: str, messag
     ("sent", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (signal.SIGHUP, 129)]
 )
 def test_a_signal_stops_the_server_and_removes_its_folder(
-    tmp_path: Path, sent: signal.Signals, status: int
+    short_path: Path, sent: signal.Signals, status: int
 ) -> None:
-    environment = {**os.environ, "TMPDIR": str(tmp_path), "PYTHONUNBUFFERED": "1"}
+    environment = {**os.environ, "TMPDIR": str(short_path), "PYTHONUNBUFFERED": "1"}
     running = subprocess.Popen(
         [*COMMAND, "--times", "1000000"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment
     )
     try:
-        client = await_server(tmp_path)
+        client = await_server(short_path)
         deadline = time.monotonic() + TIMEOUT
         while not client.keys("*-count"):
             assert time.monotonic() < deadline, "it never counted"
@@ -90,7 +99,7 @@ def test_a_signal_stops_the_server_and_removes_its_folder(
         running.kill()
         running.wait()
     assert running.returncode == status
-    assert list(tmp_path.iterdir()) == []
+    assert list(short_path.iterdir()) == []
     with pytest.raises(redis.ConnectionError):
         client.ping()
 

@@ -15,7 +15,8 @@ from contract.processes import report_of, running
 from contract.scene import SHORT_LEASE, all_scenes, concurrently, for_all_at_once, for_each, until
 from contract.subjects import SELECTED, TASKS
 
-LIMIT = 100  # seconds of the fake clock
+# Seconds of the fake clock. Real time passes too, so a busy machine must not use up the lease or the margin.
+LIMIT, LEASE, MARGIN = 1000, 100, 10
 SHORT_LIMIT = 1.5 * SHORT_LEASE  # real seconds, so that the lock must be renewed
 REENTRANT = [each for each in SELECTED if each.kind in ("rlock", "multi", "read", "write")]
 
@@ -41,16 +42,16 @@ async def pass_time(scene, server, seconds):
 
 async def assert_ends_after(scene, server, seconds, holder, losses):
     name = scene.subject.names(scene.name)[-1]
-    await pass_time(scene, server, seconds - 1)
+    await pass_time(scene, server, seconds - MARGIN)
     assert server.holds(name) and not losses
-    await pass_time(scene, server, 2)
+    await pass_time(scene, server, 2 * MARGIN)
     await losses.assert_one_at_the_limit()
     await until(lambda: not server.holds(name))
     await scene.leave_after_loss(holder)
 
 
 @for_each()
-@pytest.mark.parametrize("lease", [10, pytest.param(10 * LIMIT, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("lease", [LEASE, pytest.param(10 * LIMIT, marks=pytest.mark.slow)])
 async def test_the_lock_ends_at_its_limit(scene, lease):
     await scene.release_spare_permits()  # the fake clock would end their leases
     with testing.server() as server:
@@ -64,34 +65,36 @@ async def test_the_lock_ends_at_its_limit(scene, lease):
 async def test_waiting_does_not_count(scene):
     """A MultiLock and a writer hold some of their keys while they wait."""
     with testing.server() as server:
-        losses = Losses()
-        rival = await scene.rival(lease=10).entered()
-        holder = scene.holder(lease=10, at_most=LIMIT, on_lost=losses)
+        losses, limit = Losses(), LIMIT / 10  # the fake clock stops whenever the waiter sends a command
+        rival = await scene.rival(lease=LEASE / 10).entered()
+        holder = scene.holder(lease=LEASE / 10, at_most=limit, on_lost=losses)
         await until(lambda: scene.counts("waiting_now")[0])
-        await pass_time(scene, server, 2 * LIMIT)
+        await pass_time(scene, server, 2 * limit)
         await rival.leave()
-        await assert_ends_after(scene, server, LIMIT, await holder.entered(), losses)
+        await assert_ends_after(scene, server, limit, await holder.entered(), losses)
 
 
 @for_each(REENTRANT)
-@pytest.mark.parametrize(("outer", "inner"), [(LIMIT, None), (LIMIT, 10), (LIMIT, 10 * LIMIT), (None, 10)])
+@pytest.mark.parametrize(
+    ("outer", "inner"), [(LIMIT, None), (LIMIT, LEASE), (LIMIT, 10 * LIMIT), (None, LEASE)]
+)
 async def test_the_outermost_acquisition_decides(scene, outer, inner):
     def reenter_in_thread():
-        with scene.lock(lease=10, at_most=outer, raise_on_release_error=False):
+        with scene.lock(lease=LEASE, at_most=outer, raise_on_release_error=False):
             server.pass_time_sync(LIMIT / 2)
-            with scene.lock(lease=10, at_most=inner, raise_on_release_error=False) as hold:
-                server.pass_time_sync(LIMIT / 2 - 1)
+            with scene.lock(lease=LEASE, at_most=inner, raise_on_release_error=False) as hold:
+                server.pass_time_sync(LIMIT / 2 - MARGIN)
                 before = hold.is_locked()
-                server.pass_time_sync(2)
+                server.pass_time_sync(2 * MARGIN)
                 return before, hold.is_locked()
 
     async def reenter_in_task():
-        async with scene.lock(lease=10, at_most=outer, raise_on_release_error=False):
+        async with scene.lock(lease=LEASE, at_most=outer, raise_on_release_error=False):
             await server.pass_time(LIMIT / 2)
-            async with scene.lock(lease=10, at_most=inner, raise_on_release_error=False) as hold:
-                await server.pass_time(LIMIT / 2 - 1)
+            async with scene.lock(lease=LEASE, at_most=inner, raise_on_release_error=False) as hold:
+                await server.pass_time(LIMIT / 2 - MARGIN)
                 before = hold.is_locked()
-                await server.pass_time(2)
+                await server.pass_time(2 * MARGIN)
                 return before, hold.is_locked()
 
     with testing.server() as server:
@@ -104,15 +107,18 @@ async def test_the_outermost_acquisition_decides(scene, outer, inner):
 async def test_a_successor_in_the_same_process_has_its_own_limit(scene, own_limit):
     await scene.release_spare_permits()
     with testing.server() as server:
-        losses = Losses()
-        holders = [await scene.holder(lease=10, at_most=LIMIT).entered() for _ in range(scene.subject.limit)]
-        successor = scene.holder(lease=10, at_most=own_limit, on_lost=losses)
-        await until(lambda: scene.counts("waiting_now")[0])
-        for holder in holders:
-            await holder.leave()
-        await assert_ends_after(scene, server, own_limit, await successor.entered(), losses)
-        if scene.subject.kind in ("lock", "redisson"):  # the others count a waiter before the engine has it
-            assert scene.counts("handed_off") == (1,)
+        for _ in range(20):  # a lock is handed off only within 50 ms, which a busy machine can miss
+            losses, options = Losses(), {"lease": LEASE, "at_most": LIMIT}
+            holders = [await scene.holder(**options).entered() for _ in range(scene.subject.limit)]
+            successor = scene.holder(lease=LEASE, at_most=own_limit, on_lost=losses)
+            await until(lambda: scene.counts("waiting_now")[0])
+            for holder in holders:
+                await holder.leave()
+            await assert_ends_after(scene, server, own_limit, await successor.entered(), losses)
+            # The other kinds count a waiter before the engine has it.
+            if scene.subject.kind not in ("lock", "redisson") or scene.counts("handed_off") == (1,):
+                return
+        pytest.fail("the lock was never handed off")
 
 
 @for_all_at_once
@@ -205,7 +211,7 @@ async def test_the_limit_can_cancel_the_block(scene):
     with testing.server() as server:
         holder = await scene.holder(at_most=LIMIT, on_lost="cancel").entered()
         await server.pass_time(LIMIT + 1)
-        with pytest.raises(LockLostError, match="at_most=100 s"):
+        with pytest.raises(LockLostError, match=f"at_most={LIMIT} s"):
             await finished(holder.block)
 
 

@@ -25,7 +25,7 @@ from support.client_kinds import Endpoints, Kind, close, kinds, resolved, runnin
 from support.programs import run_clean
 from support.reconnecting import disconnect
 from support.servers import HOST, found_binaries
-from support.waiting import aeventually
+from support.waiting import aeventually, other_tasks_ended
 
 from aioredlock_c import Lock
 
@@ -103,7 +103,7 @@ def test_the_client_and_the_loop_are_unchanged(run: Run, at: Endpoints, kind: Ki
             await kind.lock_once(client, key)
             assert not changed(before, snapshot(client))
             assert await resolved(client.get(key)) is None
-            await aeventually(lambda: len(asyncio.all_tasks()) == 1)
+            await other_tasks_ended()
 
     run(main)
 
