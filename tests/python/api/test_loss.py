@@ -17,7 +17,7 @@ from support.proxied import proxy_before, via
 from support.servers import Server
 from support.waiting import aeventually, iterations
 
-from aioredlock_c import Lock, LockLostError, LockNotOwnedError, Redisson, stats
+from aioredlock_c import Lock, LockLostError, LockNotOwnedError, Redisson, _core, stats
 
 EX = 0.3
 
@@ -310,7 +310,9 @@ def test_an_outage_ends_the_hold_exactly_at_the_end_of_its_lease(
                 assert lock is not None
                 proxy.refuse()
                 proxy.cut()
-                end = time.monotonic() + lock.remaining()
+                session = _core._session_of(client.connection_pool)
+                await aeventually(lambda: session._link is None)  # no further reply can renew the lease
+                end = lock.remaining() + time.monotonic()
                 await until_lost(lock, end + 0.01)
                 assert time.monotonic() > end - 0.01
                 proxy.accept()

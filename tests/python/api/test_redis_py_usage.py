@@ -14,7 +14,7 @@ import redis.asyncio.lock
 from conftest import Run, run_on_loop
 from support.clients import Client, make_client
 from support.exclusion import assert_exclusive
-from support.losing import told
+from support.losing import LONG_LEASE, skip_time, told
 from support.programs import run_clean
 from support.proxied import proxy_before, via
 from support.servers import Server
@@ -150,7 +150,6 @@ class Recording(Lock):
         await super().do_release(expected_token)
 
 
-@pytest.mark.wall_clock
 def test_async_with_calls_overridden_methods(run: Run, any_server: Server, key: str) -> None:
     class Counting(Lock):
         attempts = 0
@@ -160,7 +159,7 @@ def test_async_with_calls_overridden_methods(run: Run, any_server: Server, key: 
             return await super().do_acquire(token)
 
     async def main(client: Client) -> None:
-        async with Recording(client, key, timeout=5) as lock:
+        async with Recording(client, key, timeout=LONG_LEASE) as lock:
             assert lock.calls == ["acquire"] and await lock.owned()
             with pytest.raises(LockNotAcquiredError):
                 await Recording(client, key, blocking=False).__aenter__()
@@ -176,10 +175,11 @@ def test_async_with_calls_overridden_methods(run: Run, any_server: Server, key: 
             with pytest.raises(
                 LockLostError, match="deleted on the server. Look for a forced release.*failover$"
             ):
-                async with Recording(client, key, timeout=0.3, renew=True, on_lost="cancel"):
+                async with Recording(client, key, timeout=LONG_LEASE, renew=True, on_lost="cancel"):
                     await client.delete(key)
+                    skip_time(LONG_LEASE / 2)  # until a renewal
                     await asyncio.sleep(10)
-        async with Counting(client, key, timeout=5) as counting:
+        async with Counting(client, key, timeout=LONG_LEASE) as counting:
             assert counting.attempts == 1 and await counting.owned()
         assert not await counting.locked()
 

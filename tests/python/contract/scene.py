@@ -166,6 +166,13 @@ class Scene:
         assert_exclusive(not waiter.has_entered, f"{self.subject}: a waiter has entered")
         assert not waiter.block.done(), waiter.block
 
+    async def assert_times_out(self, **options):
+        """Check that the subject gives up while a rival with a long lease holds the lock. Return the error."""
+        with pytest.raises(LockNotAcquiredError) as raised:
+            await self.lock_once(**options)
+            assert_exclusive(False, f"{self.subject} has entered beside its rival")
+        return raised.value
+
     async def assert_held(self):
         for rival in self.subject.rivals:
             with contextlib.suppress(LockNotAcquiredError):
@@ -199,8 +206,7 @@ class Scene:
         """Check that the subject and each rival refuse, wait for and wake each other."""
         for kind in self.subject.rivals:
             rival = await self.rival(kind).entered()
-            with pytest.raises(LockNotAcquiredError):
-                await self.lock_once(blocking_timeout=0)
+            await self.assert_times_out(blocking_timeout=0)
             holder = self.holder()
             await self.queued(holder)
             await rival.leave()

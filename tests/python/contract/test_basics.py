@@ -74,8 +74,7 @@ async def test_waiter_that_times_out_leaves_nothing(scene):
     rival = await scene.rival().entered()
     keys, clock = scene.keys(), asyncio.get_running_loop().time
     started_at = clock()
-    with pytest.raises(LockNotAcquiredError, match=scene.name):
-        await scene.lock_once(blocking_timeout=1)
+    assert scene.name in str(await scene.assert_times_out(blocking_timeout=1))
     assert clock() - started_at > 0.99
     await until(lambda: scene.keys() == keys, scene.keys)
     await rival.leave()

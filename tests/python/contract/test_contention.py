@@ -132,6 +132,7 @@ async def test_timeout_covers_a_series_of_conflicts(scene):
         await asyncio.wait([waiter.block], timeout=0.1)
     with pytest.raises(LockNotAcquiredError):
         await waiter.entered()
+        assert_exclusive(False)  # a rival is left
     await asyncio.gather(*(rival.leave() for rival in rivals))
 
 

@@ -5,6 +5,7 @@ import inspect
 import time
 
 import pytest
+from support.exclusion import assert_exclusive
 
 from aioredlock_c import LockNotAcquiredError, decorator
 from aioredlock_c.sync import decorator as sync_decorator
@@ -105,8 +106,7 @@ async def test_blocking_false_does_not_wait(scene):
 @pytest.mark.wall_clock
 async def test_blocking_timeout_limits_the_wait(scene):
     rival, began = await scene.rival().entered(), time.monotonic()
-    with pytest.raises(LockNotAcquiredError):
-        await scene.lock_once(blocking_timeout=SHORT)
+    await scene.assert_times_out(blocking_timeout=SHORT)
     assert time.monotonic() - began > SHORT * 0.9
     await rival.leave()
 
@@ -119,7 +119,7 @@ async def test_acquire_takes_the_limits_too(scene, arguments):
     call = (
         in_thread(lambda: lock.acquire(**arguments)) if scene.subject.threaded else lock.acquire(**arguments)
     )
-    assert not await finished(asyncio.ensure_future(call))
+    assert_exclusive(not await finished(asyncio.ensure_future(call)))
     await rival.leave()
 
 

@@ -25,7 +25,9 @@ def names(key):
 def test_giving_up_leaves_no_key(form, names, wait):
     async def main(client):
         async with form.block(form.Lock(form.client(), names[1])):
-            assert await form.elsewhere(lambda: form.MultiLock(client, names).acquire(**wait)) is None
+            assert_exclusive(
+                await form.elsewhere(lambda: form.MultiLock(client, names).acquire(**wait)) is None
+            )
             assert not form.admin.exists(names[0], names[2])
             assert stats(client)["given_up"] == 1
 

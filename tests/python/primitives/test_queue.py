@@ -10,7 +10,7 @@ import pytest
 import redis
 from conftest import Run, keys_left
 from support.clients import Client, client_of, value_of
-from support.exclusion import assert_waits
+from support.exclusion import assert_owns, assert_waits
 from support.servers import Server
 from support.waiting import aeventually, iterations
 
@@ -104,7 +104,7 @@ def test_waiters_are_served_whatever_the_server_loses(run: Run, server: Server, 
                 assert holder.is_locked()
                 await holder.release()
             assert await asyncio.wait_for(task, 2)
-            assert value_of(server, key) == waiter.uuid()
+            assert_owns(waiter, value_of(server, key))
             await waiter.release()
 
     run(main, server)

@@ -13,6 +13,7 @@ import pytest
 import redis as redis_py
 from conftest import Run
 from support.clients import Client, client_of, connections, on_server, value_of
+from support.exclusion import assert_owns
 from support.looped import verb_of
 from support.monitor import Monitor
 from support.servers import Server
@@ -27,9 +28,8 @@ async def check_held(server: Server, key: str, lock: Redisson, seconds: float) -
     """Assert for this many seconds that the key holds the lock's token, with a TTL of at most EX."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
-        assert lock.is_locked()
+        assert_owns(lock, value_of(server, key))
         assert 0 < lock.remaining() <= EX
-        assert value_of(server, key) == lock.uuid()
         assert 0 < server.admin().pttl(on_server(key)) <= EX * 1000
         await asyncio.sleep(0.01)
 

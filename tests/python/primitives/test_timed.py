@@ -96,7 +96,7 @@ def test_a_waiter_makes_a_last_attempt(run, server, key):
         async with client_of(server) as other:
             await hold(other, key)
             waiter = Lock(client, key, timeout=HOUR)
-            assert not await waiter.acquire(blocking=False)  # connects
+            assert_exclusive(not await waiter.acquire(blocking=False))  # connects
             waiting = asyncio.create_task(waiter.acquire(blocking_timeout=0.38))
             await aeventually(lambda: stats(client)["queued_now"])
             server.admin().delete(key)
@@ -236,7 +236,8 @@ def test_a_single_attempt_behind_a_local_holder_does_not_wait_out_a_stall(form, 
         async with form.block(form.Lock(client, key, timeout=HOUR)):
             form.admin.execute_command("CLIENT PAUSE", 30_000, "WRITE")
             try:
-                assert not await asyncio.wait_for(form.elsewhere(lambda: other.acquire(blocking=False)), 3)
+                attempt = form.elsewhere(lambda: other.acquire(blocking=False))
+                assert_exclusive(not await asyncio.wait_for(attempt, 3))
             finally:
                 form.admin.execute_command("CLIENT UNPAUSE")
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from conftest import Run
 from support.clients import Client, free, held_by_another, on_server, value_of
-from support.exclusion import assert_exclusive
+from support.exclusion import assert_exclusive, assert_owns
 from support.losing import LONG_LEASE, skip_time
 from support.monitor import Monitor
 from support.servers import Server
@@ -130,8 +130,8 @@ def test_a_waiter_cancelled_during_the_hand_off_passes_the_lock_on(
         with pytest.raises(asyncio.CancelledError):
             await tasks[0]
         assert await asyncio.wait_for(tasks[1], 5) is True
-        assert_exclusive(not second.is_locked() and third.is_locked())
-        assert value_of(any_server, key) == third.uuid()
+        assert_exclusive(not second.is_locked())
+        assert_owns(third, value_of(any_server, key))
         await third.release()
         assert value_of(any_server, key) is None
 

@@ -4,6 +4,7 @@ import os
 
 import pytest
 from session.fresh_process import PATCHES, run_fresh
+from support.exclusion import assert_exclusive
 
 # Registered before the import, so it runs after every handler that the package registers.
 EARLY_HANDLER = "import atexit; atexit.register(lambda: at_exit())\n"
@@ -31,6 +32,7 @@ waiter = threading.Thread(target=lambda: results.append(Lock(client, key).acquir
 waiter.start()
 """
     output = run_fresh(source, any_server, key, before=EARLY_HANDLER, library=library)
+    assert_exclusive(not output.startswith("True [True]"))
     assert output == "True [False] True\n"
     assert not any_server.admin().exists(key, f"{key}-late")
 

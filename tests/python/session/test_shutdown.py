@@ -238,6 +238,7 @@ def test_the_exit_of_a_forked_child_does_not_affect_the_parents_lock(
     any_server: Server, key: str, kind: str
 ) -> None:
     source = """
+from support.exclusion import assert_exclusive
 lock = Redisson(client, key=key, ex=1)
 
 async def main():
@@ -247,7 +248,8 @@ async def main():
         child = os.fork()
         if child == 0:
             os.close(read)
-            ok = not lock.is_locked() and lock.remaining() == 0.0
+            assert_exclusive(not lock.is_locked())
+            ok = lock.remaining() == 0.0
             gc.collect()
             os.write(write, b"y" if ok else b"n")
             os.close(write)

@@ -171,7 +171,8 @@ def test_a_scheduled_job_waits_for_the_grace_period_of_its_second_key(cluster):
         with sync.Lock(client, f"job{number}"):
             second.admin().flushall()
         job = sync.locked(client, f"job{number}", skip=True, blocking_timeout=30, at_least=600)(lambda: "ran")
-        assert (job(), job()) == ("ran", None)
+        assert job() == "ran"
+        assert_exclusive(job() is None)
 
 
 def test_a_backup_does_not_end_the_term_of_a_cluster_node(cluster):

@@ -18,6 +18,7 @@ from redis.asyncio.retry import Retry
 from redis.backoff import ConstantBackoff, NoBackoff
 from redis.exceptions import ConnectionError, TimeoutError
 from support.clients import close_client, free, held_by_another, value_of
+from support.exclusion import assert_owns
 from support.programs import run_clean
 from support.proxied import SLACK, connect_locks, proxy_before, via
 from support.proxy import Proxy
@@ -328,8 +329,7 @@ def test_a_renewal_without_a_reply_for_a_third_of_the_ttl_causes_a_reconnect(
             await aeventually(lambda: proxy.opened > opened)
             proxy.hold_replies = False
             await asyncio.sleep(1.3)
-            assert lock.is_locked()
-            assert value_of(any_server, key) == lock.uuid()
+            assert_owns(lock, value_of(any_server, key))
 
     run(main)
 
@@ -463,8 +463,7 @@ def test_a_short_lease_survives_a_connection_attempt_that_hangs(
             await asyncio.sleep(0.1)
             proxy.swallow = False  # too late for the attempt in progress
             await asyncio.sleep(4)
-            assert lock.is_locked()
-            assert value_of(any_server, key) == lock.uuid()
+            assert_owns(lock, value_of(any_server, key))
 
     run(main)
 

@@ -21,3 +21,13 @@ def assert_waits(waiter: asyncio.Future, holder) -> None:
     succeeded = waiter.done() and not waiter.cancelled() and not waiter.exception() and waiter.result()
     assert_exclusive(not (succeeded and holder.is_locked()))
     assert not waiter.done(), waiter
+
+
+def assert_owns(lock, value: object) -> None:
+    """Check that `lock` is held, and that `value`, which was just read from its key, is its token.
+
+    To consider the lease valid without the key is a violation. A lease that has expired is an ordinary failure.
+    """
+    is_locked = lock.is_locked()
+    assert_exclusive(value == lock.uuid() or not is_locked, f"a held lock's key has the value {value!r}")
+    assert is_locked, f"the lock was lost: {lock!r}"

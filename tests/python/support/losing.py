@@ -10,6 +10,7 @@ import pytest
 
 from aioredlock_c import Redisson, _core
 from aioredlock_c._compat import clock
+from support.exclusion import assert_exclusive
 from support.servers import Server
 from support.waiting import iterations
 
@@ -43,7 +44,7 @@ async def until_lost(lock: Redisson, end: float) -> None:
         )  # read first, because a busy machine may pause the process after the check
         if not lock.is_locked():
             return
-        assert checked_at <= end
+        assert_exclusive(checked_at <= end, "a lock is held after the end of its lease")
         await asyncio.sleep(0.002)
 
 

@@ -10,6 +10,7 @@ import redis
 import valkey
 from support import fixtures
 from support.clusters import Cluster, call
+from support.exclusion import assert_exclusive
 from support.protected import end_grace_period
 from support.servers import HOST
 from support.waiting import eventually
@@ -81,11 +82,11 @@ def test_protection_applies_to_each_node(cluster: Cluster) -> None:
         slots = cluster.slots(node)
         name, other, *_ = (f"p{i}" for i in range(100) if client.keyslot(f"p{i}") in slots)
         with pytest.raises(redis.ResponseError, match="grace period"):
-            Lock(client, name).acquire(blocking=False)
+            assert_exclusive(not Lock(client, name).acquire(blocking=False))
         (term_key,) = node.admin().keys("arl-term:*}")
     end_grace_period(primary, term_key)
     with Lock(client, name, timeout=600) as lock:
         cluster.take_over(replica)
         lock.extend(1)
         with pytest.raises(redis.ResponseError, match="grace period"):
-            Lock(client, other).acquire(blocking=False)
+            assert_exclusive(not Lock(client, other).acquire(blocking=False))

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 from redis.exceptions import ResponseError
 from redis.sentinel import Sentinel
+from support.exclusion import assert_exclusive
 from support.protected import await_replicas, end_grace_period
 from support.sentinels import NAME, PATIENCE, Watched, watched_master
 from support.servers import found_binaries
@@ -65,4 +66,4 @@ def test_a_protected_lock_moves_and_others_wait_for_the_grace_period(watched: Wa
         eventually(lambda: watched.master().admin().get("arl-term:v2") != term, PATIENCE)
         lock.extend(1)
         with pytest.raises(ResponseError, match="grace period"):
-            Lock(client, "another").acquire(blocking=False)
+            assert_exclusive(not Lock(client, "another").acquire(blocking=False))

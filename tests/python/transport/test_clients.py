@@ -22,6 +22,7 @@ import redis
 import redis.asyncio
 from conftest import Run
 from support.clients import close_client, free, held_by_another, on_server, value_of
+from support.exclusion import assert_owns
 from support.forms import in_form
 from support.servers import Server, running_server
 from support.waiting import aeventually, eventually, iterations
@@ -432,8 +433,7 @@ def test_a_held_lock_keeps_its_client_and_its_connection(
         assert await lock.acquire()
         gc.collect()
         await asyncio.sleep(2.3)  # longer than ex: it was renewed
-        assert lock.is_locked()
-        assert value_of(any_server, key) == lock.uuid()
+        assert_owns(lock, value_of(any_server, key))
         await lock.release()
         await close_client(lock.redis)
 

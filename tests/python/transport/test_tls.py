@@ -15,6 +15,7 @@ from conftest import Run
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from support.clients import close_client, value_of
+from support.exclusion import assert_owns
 from support.programs import run_clean
 from support.proxied import SLACK, connect_locks, cut_and_await
 from support.proxy import Proxy
@@ -182,8 +183,7 @@ def test_a_lease_survives_disconnects(
         for _ in range(3):
             await cut_and_await(secure.proxy, fin)
             await asyncio.sleep(0.4)
-            assert lock.is_locked()
-            assert value_of(any_server, key) == lock.uuid()
+            assert_owns(lock, value_of(any_server, key))
         await lock.release()
         await close_client(client)
 
@@ -258,8 +258,7 @@ def test_a_blocked_loop_keeps_its_lock(run: Run, any_server: Server, secure: Sec
         client = secure.by_arguments("redis")
         async with Redisson(client, key=key, ex=1) as lock:
             time.sleep(4)
-            assert lock.is_locked()  # before the loop has run again
-            assert value_of(any_server, key) == lock.uuid()
+            assert_owns(lock, value_of(any_server, key))
         await close_client(client)
 
     run(main)
