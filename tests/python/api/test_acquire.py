@@ -13,7 +13,7 @@ from support.exclusion import assert_exclusive
 from support.monitor import Monitor
 from support.proxied import connect_locks
 from support.servers import Server
-from support.waiting import takes
+from support.waiting import HANG_TIMEOUT, takes
 
 from aioredlock_c import LockNotAcquiredError, Redisson
 
@@ -98,17 +98,16 @@ def test_a_retry_count_of_none_waits_without_limit(run: Run, any_server: Server,
     run(main, any_server)
 
 
-@pytest.mark.wall_clock
 def test_blocking_false_is_one_attempt_without_a_wait(run: Run, server: Server, key: str) -> None:
     held_by_another(server, key)
 
     async def main(redis: Client) -> None:
-        for options in ({}, {"blocking_timeout": 9.0}, {"retry_count": 0}, {"retry_count": None}):
-            lock = Redisson(redis, key=key, sleeptime_l=5, sleeptime_h=5, **options)
+        for options in ({}, {"blocking_timeout": 90.0}, {"retry_count": 0}, {"retry_count": None}):
+            lock = Redisson(redis, key=key, sleeptime_l=50, sleeptime_h=50, **options)
             start = time.monotonic()
             assert_exclusive(await lock.acquire(blocking=False) is False)
             assert_exclusive(await lock.acquire(False) is False)
-            assert time.monotonic() - start < 2
+            assert time.monotonic() - start < HANG_TIMEOUT
         free(server, key)
         assert await lock.acquire(blocking=False) is True
         await lock.release()
@@ -118,17 +117,16 @@ def test_blocking_false_is_one_attempt_without_a_wait(run: Run, server: Server, 
         assert len(monitor.of("SET", on_server(key))) == 9
 
 
-@pytest.mark.wall_clock
 def test_a_blocking_timeout_of_zero_is_one_attempt(run: Run, any_server: Server, key: str) -> None:
     held_by_another(any_server, key)
 
     async def main(redis: Client) -> None:
         start = time.monotonic()
-        slow: dict[str, Any] = {"sleeptime_l": 5, "sleeptime_h": 5}
+        slow: dict[str, Any] = {"sleeptime_l": 50, "sleeptime_h": 50}
         assert_exclusive(await Redisson(redis, key=key, **slow).acquire(blocking_timeout=0) is False)
         async with Redisson(redis, key=key, blocking_timeout=0, **slow) as lock:
             assert_exclusive(lock is None)
-        assert time.monotonic() - start < 2
+        assert time.monotonic() - start < HANG_TIMEOUT
 
     with Monitor(any_server) as monitor:
         run(main, any_server)

@@ -19,7 +19,7 @@ from support.clients import Client, free, held_by_another, make_client, value_of
 from support.losing import LONG_LEASE, skip_time
 from support.programs import run_clean
 from support.servers import Server
-from support.waiting import aeventually, eventually
+from support.waiting import HANG_TIMEOUT, aeventually, eventually
 
 from aioredlock_c import Redisson
 
@@ -221,7 +221,7 @@ def run_in_thread(body: Callable[[], object]) -> None:
 
     thread = threading.Thread(target=guarded)
     thread.start()
-    thread.join(10)
+    thread.join(HANG_TIMEOUT)
     assert not thread.is_alive() and errors == []
 
 
@@ -297,7 +297,7 @@ def test_a_client_collected_on_another_thread_closes_the_lock_connection(
             gc.collect()
 
         run_in_thread(drop)
-        await aeventually(lambda: not any_server.new_connections(), 3)
+        await aeventually(lambda: not any_server.new_connections())
 
     run_on_loop(loop_kind, main)
 

@@ -19,7 +19,7 @@ from starlette.background import BackgroundTask
 from support.clients import Client, client_of, free, held_by_another, on_server, value_of
 from support.monitor import Monitor
 from support.servers import Server
-from support.waiting import iterations
+from support.waiting import HANG_TIMEOUT, iterations
 
 from aioredlock_c import Redisson
 
@@ -203,8 +203,8 @@ def test_gather(run: Run, any_server: Server, key: str) -> None:
 def test_wait_for(run: Run, any_server: Server, key: str) -> None:
     async def main(redis: Client) -> None:
         lock = Redisson(redis, key=key, retry_count=None)
-        assert await asyncio.wait_for(lock.acquire(), 5) is True
-        await asyncio.wait_for(lock.release(), 5)
+        assert await asyncio.wait_for(lock.acquire(), HANG_TIMEOUT) is True
+        await asyncio.wait_for(lock.release(), HANG_TIMEOUT)
         held_by_another(any_server, key)
         with pytest.raises(asyncio.TimeoutError):
             await asyncio.wait_for(lock.acquire(), 0.1)
@@ -249,7 +249,7 @@ def test_run_coroutine_threadsafe(run: Run, any_server: Server, key: str) -> Non
         loop, lock, results = asyncio.get_running_loop(), Redisson(redis, key=key), []
 
         def acquire_from_thread() -> None:
-            results.append(asyncio.run_coroutine_threadsafe(lock.acquire(), loop).result(10))
+            results.append(asyncio.run_coroutine_threadsafe(lock.acquire(), loop).result(HANG_TIMEOUT))
 
         thread = threading.Thread(target=acquire_from_thread)
         thread.start()

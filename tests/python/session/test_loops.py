@@ -15,7 +15,7 @@ import pytest
 from conftest import Run, run_on_loop
 from support.clients import Client, client_of, connections, make_client, value_of
 from support.servers import Server
-from support.waiting import aeventually, eventually, other_tasks_ended
+from support.waiting import HANG_TIMEOUT, aeventually, eventually, other_tasks_ended
 
 from aioredlock_c import Redisson, _core, aclose
 from aioredlock_c._session import session
@@ -56,7 +56,7 @@ def test_one_object_works_on_successive_loops(loop_kind: str, any_server: Server
     for _ in range(5):
         run_on_loop(loop_kind, main)
         assert value_of(any_server, key) is None
-        eventually(lambda: connections(any_server) == before, 2, "the loop's end left a connection open")
+        eventually(lambda: connections(any_server) == before, what="the loop's end left a connection open")
     assert len(tokens) == 5
 
 
@@ -199,7 +199,7 @@ def test_the_lock_connection_closes_when_its_client_is_collected(
             assert connections(any_server) == before + 1
         del client
         gc.collect()  # redis-py's own objects may refer to each other
-        await aeventually(lambda: connections(any_server) == before, 3)
+        await aeventually(lambda: connections(any_server) == before)
 
     run(main)
 
@@ -373,7 +373,7 @@ def test_work_that_ctrl_c_has_interrupted_is_repeated_when_the_loop_resumes(
 
     monkeypatch.setattr(session.Session, method, interrupted)
     loop = asyncio.new_event_loop()
-    task = loop.create_task(asyncio.wait_for(main(), 5))
+    task = loop.create_task(asyncio.wait_for(main(), HANG_TIMEOUT))
     with pytest.raises(KeyboardInterrupt):
         loop.run_until_complete(task)
     loop.run_until_complete(task)

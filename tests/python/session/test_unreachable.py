@@ -24,7 +24,7 @@ from support.proxied import SLACK, connect_locks, proxy_before, via
 from support.proxy import Proxy
 from support.scripted_server import CLOSE, GOOD, RESET, ScriptedServer
 from support.servers import Server
-from support.waiting import aeventually, eventually
+from support.waiting import HANG_TIMEOUT, aeventually, eventually
 from transport.test_clients import client_class, each_library, errors_of
 
 import aioredlock_c
@@ -90,7 +90,6 @@ def test_reconnects_back_off_if_the_server_breaks_each_connection(run: Run, key:
     run(main)
 
 
-@pytest.mark.wall_clock
 def test_a_server_that_starts_within_the_clients_retries_fails_no_call(
     run: Run, any_server: Server, proxy: Proxy, key: str
 ) -> None:
@@ -98,7 +97,7 @@ def test_a_server_that_starts_within_the_clients_retries_fails_no_call(
         proxy.refuse()
         later = threading.Timer(0.25, proxy.accept)
         later.start()
-        async with via(proxy, retry=Retry(ConstantBackoff(0.1), 20)) as client:
+        async with via(proxy, retry=Retry(ConstantBackoff(0.1), 300)) as client:
             async with Redisson(client, key=key) as lock:
                 assert lock.is_locked()
         later.join()
@@ -406,7 +405,6 @@ def test_the_loop_ends_during_a_reconnect(any_server: Server, key: str, loop_kin
     assert value_of(any_server, key) is None
 
 
-@pytest.mark.wall_clock
 def test_cancelled_waiters_do_not_delay_the_shutdown_of_the_loop(
     loop_kind: str, run: Run, proxy: Proxy, key: str
 ) -> None:
@@ -414,7 +412,7 @@ def test_cancelled_waiters_do_not_delay_the_shutdown_of_the_loop(
 
     async def main() -> None:
         proxy.refuse()
-        client = redis.asyncio.Redis(host=proxy.host, port=proxy.port, retry=Retry(ConstantBackoff(5), 5))
+        client = redis.asyncio.Redis(host=proxy.host, port=proxy.port, retry=Retry(ConstantBackoff(50), 5))
         task = asyncio.create_task(Redisson(client, key=key).acquire())
         await asyncio.sleep(0.05)
         task.cancel()
@@ -424,7 +422,7 @@ def test_cancelled_waiters_do_not_delay_the_shutdown_of_the_loop(
 
     begin = time.monotonic()
     run(main)
-    assert time.monotonic() - begin < 4
+    assert time.monotonic() - begin < HANG_TIMEOUT
     proxy.accept()
 
 
@@ -491,7 +489,6 @@ def test_a_connection_that_was_dropped_while_idle_fails_no_call(
 
 
 @each_library
-@pytest.mark.wall_clock
 def test_a_host_name_is_resolved_while_the_loops_executor_is_busy(
     run: Run, any_server: Server, key: str, library: str
 ) -> None:
@@ -499,9 +496,9 @@ def test_a_host_name_is_resolved_while_the_loops_executor_is_busy(
         loop, over = asyncio.get_running_loop(), threading.Event()
         with ThreadPoolExecutor(1) as threads:
             loop.set_default_executor(threads)
-            busy = loop.run_in_executor(None, over.wait, 5)
+            busy = loop.run_in_executor(None, over.wait, HANG_TIMEOUT)
             client = client_class(library)(host="localhost", port=any_server.port)
-            assert await Redisson(client, key=key).acquire(blocking_timeout=2)
+            assert await Redisson(client, key=key).acquire(blocking_timeout=HANG_TIMEOUT / 2)
             assert not busy.done()
             over.set()
             await aioredlock_c.aclose(client)

@@ -22,7 +22,7 @@ from support import pages
 from support.clients import Client, value_of
 from support.exclusion import assert_exclusive
 from support.servers import Server
-from support.waiting import aeventually, iterations
+from support.waiting import HANG_TIMEOUT, aeventually, eventually, iterations
 
 import aioredlock_c.testing
 from aioredlock_c import LockLostError, LockNotAcquiredError, Redisson, _core, aclose, stats, sync
@@ -134,7 +134,6 @@ def test_a_held_lock_is_kept_while_others_wait(run: Run, locks: aioredlock_c.tes
 
 
 @pytest.mark.parametrize("how, reason", [("take", "taken"), ("free", "deleted")])
-@pytest.mark.wall_clock
 def test_a_loss_is_noticed_at_once(
     run: Run, locks: aioredlock_c.testing.Server, how: str, reason: str
 ) -> None:
@@ -142,7 +141,7 @@ def test_a_loss_is_noticed_at_once(
         lost: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
         async with Redisson(None, key="x", ex=1000, on_lost=lambda lock, error: lost.set_result(error)):
             assert locks.holds("x")
-            with takes_no_real_time():
+            with takes_no_real_time(HANG_TIMEOUT):
                 getattr(locks, how)("x")
                 error = await lost
             assert isinstance(error, LockLostError) and error.reason == reason
@@ -300,10 +299,9 @@ def test_take_works_from_another_thread(run: Run, locks: aioredlock_c.testing.Se
     lost = threading.Event()
     thread = threading.Thread(target=run, args=(main,))
     thread.start()
-    while not locks.holds("x"):
-        time.sleep(0.001)
+    eventually(lambda: locks.holds("x"))
     locks.take("x")
-    thread.join(5)
+    thread.join(HANG_TIMEOUT)
     assert lost.is_set()
 
 

@@ -67,12 +67,8 @@ async def prefer_the_second(host: Host, key: str) -> None:
 
 @pytest.mark.parametrize("kind", kinds("tcp", "tls"), ids=str)
 @pytest.mark.wall_clock
-def test_the_last_working_address_is_preferred_while_it_is_listed(
-    run: Run, host: Host, key: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # No concurrent attempts on a busy machine.
-    monkeypatch.setattr("aioredlock_c._session.session.ATTEMPT_STAGGER", 30)
-
+@pytest.mark.usefixtures("no_concurrent_attempts")
+def test_the_last_working_address_is_preferred_while_it_is_listed(run: Run, host: Host, key: str) -> None:
     async def main() -> None:
         await prefer_the_second(host, key)
         await host.lock(key)

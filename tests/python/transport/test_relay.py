@@ -19,7 +19,7 @@ from conftest import Run
 from support.clients import Client, on_server
 from support.losing import LONG_LEASE, skip_time, told
 from support.servers import Server
-from support.waiting import aeventually
+from support.waiting import HANG_TIMEOUT, aeventually
 
 from aioredlock_c import LockLostError, Redisson, Relay, aclose, stats
 from aioredlock_c._transport.relay import RelayRoute
@@ -149,7 +149,10 @@ def test_a_cancelled_acquire_leaves_nothing(run: Run, client: Any) -> None:
     run(main)
 
 
-def test_nothing_is_left_when_the_loop_ends(run: Run, caplog: pytest.LogCaptureFixture) -> None:
+def test_nothing_is_left_when_the_loop_ends(
+    run: Run, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("aioredlock_c._session.shutdown.DRAIN_TIMEOUT", HANG_TIMEOUT)
     server = fakeredis.FakeServer()
     locks = []
 
@@ -158,7 +161,7 @@ def test_nothing_is_left_when_the_loop_ends(run: Run, caplog: pytest.LogCaptureF
         locks.append(Redisson(client, key="x"))
         assert await locks[0].acquire()
         asyncio.create_task(Redisson(client, key="x", retry_count=None).acquire())
-        await asyncio.sleep(0.05)
+        await aeventually(lambda: stats(client)["waiting_now"])
 
     run(main)
     assert fakeredis.FakeRedis(server=server).keys() == []
@@ -345,7 +348,9 @@ def test_an_unknown_host_fails_even_an_unlimited_wait(run: Run) -> None:
 
     async def main() -> None:
         with pytest.raises(UnavailableError, match="lock 'x': no such host"):
-            await asyncio.wait_for(Redisson(Relay(execute), key="x", retry_count=None).acquire(), 5)
+            await asyncio.wait_for(
+                Redisson(Relay(execute), key="x", retry_count=None).acquire(), HANG_TIMEOUT
+            )
 
     run(main)
 

@@ -24,7 +24,7 @@ from support.programs import run_clean
 from support.proxied import SLACK
 from support.scripted_server import CLOSE, GOOD, RESET, Asked, Drip, Pause, ScriptedServer
 from support.servers import Server, free_port, running_server
-from support.waiting import aeventually
+from support.waiting import HANG_TIMEOUT, aeventually
 from transport.test_clients import LIBRARIES, PASSWORD, client_class, each_library, errors_of, tcp
 
 from aioredlock_c import LockNotOwnedError, Redisson
@@ -313,7 +313,6 @@ def test_an_error_reply(run: Run, key: str, call: str) -> None:
     run(main)
 
 
-@pytest.mark.wall_clock
 def test_an_error_fails_every_waiter_of_the_key_and_no_other(run: Run, key: str) -> None:
     def script(asked: Asked) -> object:
         if asked.verb == "TRY" and asked.words[1].endswith(b"-bad"):
@@ -322,7 +321,7 @@ def test_an_error_fails_every_waiter_of_the_key_and_no_other(run: Run, key: str)
 
     async def main() -> None:
         with ScriptedServer(script) as server:
-            client = client_to(server)
+            client = client_to(server, socket_timeout=HANG_TIMEOUT)
             bad = [Redisson(client, key=f"{key}-bad", retry_count=None).acquire() for _ in range(10)]
             good = Redisson(client, key=f"{key}-good")
             results = await asyncio.gather(*bad, good.acquire(), return_exceptions=True)
@@ -476,13 +475,13 @@ def test_floods_leave_no_memory_behind(run: Run, key: str) -> None:
         run(main)
 
 
-@pytest.mark.wall_clock
+@pytest.mark.usefixtures("no_concurrent_attempts")
 def test_one_byte_at_a_time(run: Run, key: str) -> None:
     async def main() -> None:
         with ScriptedServer(lambda asked: [Drip(GOOD[asked.verb])]) as server:
-            client = client_to(server)
-            async with Redisson(client, key=key) as lock:
-                await lock.extend(30)
+            client = client_to(server, socket_timeout=HANG_TIMEOUT)
+            async with Redisson(client, key=key, ex=100) as lock:
+                await lock.extend(300)
             assert server.opened == 1
             await close_client(client)
 
@@ -492,33 +491,33 @@ def test_one_byte_at_a_time(run: Run, key: str) -> None:
 @pytest.mark.parametrize(
     "unsolicited", [b"+OK\r\n", b":1\r\n", b"$-1\r\n", b"-ERR go away\r\n", b"*0\r\n", b"\x01"]
 )
-@pytest.mark.wall_clock
+@pytest.mark.usefixtures("no_concurrent_attempts")
 def test_an_unsolicited_reply_causes_a_reconnect(run: Run, key: str, unsolicited: bytes) -> None:
     """Otherwise each later reply would be matched to the wrong command."""
 
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb]) as server:
-            client = client_to(server)
-            async with Redisson(client, key=key, ex=10) as lock:
+            client = client_to(server, socket_timeout=HANG_TIMEOUT)
+            async with Redisson(client, key=key, ex=100) as lock:
                 server.say(unsolicited)
                 await aeventually(lambda: server.opened == 2)
                 await aeventually(lambda: server.live == 1)
                 assert lock.is_locked()
-                await lock.extend(20)
+                await lock.extend(200)
             assert server.opened == 2
             await close_client(client)
 
     run(main)
 
 
-@pytest.mark.wall_clock
+@pytest.mark.usefixtures("no_concurrent_attempts")
 def test_the_text_of_an_unsolicited_error_is_logged(
     run: Run, key: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:
         with ScriptedServer(lambda asked: GOOD[asked.verb]) as server:
-            client = client_to(server)
-            async with Redisson(client, key=key):
+            client = client_to(server, socket_timeout=HANG_TIMEOUT)
+            async with Redisson(client, key=key, ex=100):
                 server.say(b"-ERR you idled for too long\r\n")
                 await aeventually(lambda: server.opened == 2)
             await close_client(client)

@@ -70,16 +70,16 @@ def secure(any_server: Server, tmp_path: Path) -> Iterator[Secure]:
 
 @each_library
 @pytest.mark.parametrize("way", ["by_arguments", "by_url"])
-@pytest.mark.wall_clock
+@pytest.mark.usefixtures("no_concurrent_attempts")
 def test_a_lock_over_tls(
     run: Run, any_server: Server, secure: Secure, key: str, library: str, way: str
 ) -> None:
     async def main() -> None:
         client = getattr(secure, way)(library)
-        async with Redisson(client, key=key) as lock:
+        async with Redisson(client, key=key, ex=100) as lock:
             assert value_of(any_server, key) == lock.uuid()
-            await lock.extend(60)
-            assert 50 < lock.remaining() <= 60
+            await lock.extend(600)
+            assert 500 < lock.remaining() <= 600
         assert value_of(any_server, key) is None
         assert secure.proxy.opened == 1
         await close_client(client)
@@ -156,11 +156,11 @@ def test_a_server_without_tls_receives_no_plain_text(
     run(main)
 
 
-@pytest.mark.wall_clock
+@pytest.mark.usefixtures("no_concurrent_attempts")
 def test_many_locks_in_one_write(run: Run, any_server: Server, secure: Secure, key: str) -> None:
     async def main() -> None:
         client = secure.by_arguments("redis")
-        locks = [Redisson(client, key=f"{key}-{number}") for number in range(500)]
+        locks = [Redisson(client, key=f"{key}-{number}", ex=100) for number in range(500)]
         assert all(await asyncio.gather(*(lock.acquire() for lock in locks)))
         assert all(lock.is_locked() for lock in locks)
         await asyncio.gather(*(lock.release() for lock in locks))
