@@ -1,5 +1,6 @@
 """The recipes for Celery, RQ and AWS Lambda, and the guide's advice on lock order."""
 
+import os
 import re
 import signal
 from concurrent.futures import ThreadPoolExecutor
@@ -71,16 +72,18 @@ def test_celery_task(own_server, programs, tmp_path):
         worker.wait()
 
 
-# The recipe's job, whose work reports the locks that are held, and then takes as long as the test asks.
+# The recipe's job, whose work reports the locks that are held, and then hangs until RQ's alarm.
 OBSERVED_JOBS = """
-import time, types
+import os, signal, time, types
 import jobs
 
-def import_orders(shop, seconds):
+def import_orders(shop):
     def work(_):
         jobs.redis.rpush("held", *jobs.redis.keys(f"lock:*:{shop}"))
-        time.sleep(seconds)
+        signal.alarm(1)
+        time.sleep(600)
 
+    jobs.redis.set(f"pid:{shop}", os.getpid())
     jobs.time = types.SimpleNamespace(sleep=work)
     return jobs.import_orders(shop)
 """
@@ -89,15 +92,20 @@ def import_orders(shop, seconds):
 @pytest.mark.slow
 @pytest.mark.wall_clock
 def test_rq_job(own_server, programs, tmp_path):
-    """RQ's job_timeout ends a wait, and releases the lock of a job that hangs."""
+    """RQ's job_timeout ends a wait, and releases the lock of a job that hangs.
+
+    The test decides when RQ's alarm rings, because an import that is still running may swallow its exception.
+    """
     admin = own_server.admin()
     (tmp_path / "observed_jobs.py").write_text(OBSERVED_JOBS)
     with redis.Redis.from_url(own_server.url) as client, sync.Lock(client, "lock:import:busy"):
         queue = rq.Queue(connection=client)
         plain = queue.enqueue("jobs.import_orders", "north")
-        waiting = queue.enqueue("observed_jobs.import_orders", "busy", 0, job_timeout=1)
-        hanging = queue.enqueue("observed_jobs.import_orders", "south", 600, job_timeout=6)
+        waiting = queue.enqueue("observed_jobs.import_orders", "busy", job_timeout=600)
+        hanging = queue.enqueue("observed_jobs.import_orders", "south", job_timeout=600)
         worker = programs.python("-m", "rq.cli", "worker", "--burst", "--url", own_server.url)
+        eventually(lambda: admin.type("lock:import:busy:arl-queue") == "list", 90)
+        os.kill(int(admin.get("pid:busy")), signal.SIGALRM)
         assert worker.wait() == 0, worker.output
         assert not admin.exists("lock:import:north", "lock:import:south")  # most of the lease would be left
         assert admin.type("lock:import:busy:arl-queue") != "list"

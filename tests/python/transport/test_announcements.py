@@ -121,7 +121,7 @@ def test_a_series_of_calls_does_not_hide_a_failover(any_server):
         await subscribed_to(sentinel)
         await aeventually(lambda: new.admin().delete("job"))
         await aeventually(lambda: begin_failover(sentinel, NAME), PATIENCE)
-        for _ in range(12):
+        for _ in range(24):
             if lock.is_locked():
                 keep_gil(1.1 * routes.SENTINEL_REPLY_TIMEOUT)
         assert_exclusive(not lock.is_locked())
@@ -306,10 +306,10 @@ def test_a_connection_from_before_the_announcement_renews_nothing(any_server, mo
         async with sentinel.followed(lease=3) as client:
             monkeypatch.setattr(routes.SentinelRoute, "after_handshake", until_announced)
             assert is_connecting.wait(PATIENCE)
-            sentinel.primary = new.port
+            sentinel.primary, before = new.port, stats(client)["standby_renewals"]
             sentinel.say(announcement("+switch-master", old.port, new.port))
-            eventually(lambda: not old.admin().exists("job") or stats(client)["standby_renewals"])
-            assert_exclusive(not stats(client)["standby_renewals"])
+            eventually(lambda: not old.admin().exists("job") or stats(client)["standby_renewals"] > before)
+            assert_exclusive(stats(client)["standby_renewals"] == before)
 
     monkeypatch.setenv("AIOREDLOCK_NATIVE_RENEWAL", "0")
     with running_server(any_server.kind) as old, running_server(any_server.kind) as new:
