@@ -27,6 +27,7 @@ RELEASES = (
     "ac6de78",  # at_least, and the second format of the term
     "d0a662c",  # version 0.5
     "a0b2fe4",  # version 0.6
+    "aa1dc73",  # version 0.7
 )
 # The lock types of the releases from which a rolling upgrade is tested by default.
 EXPORTS = {
@@ -35,6 +36,7 @@ EXPORTS = {
     "ac6de78": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
     "d0a662c": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
     "a0b2fe4": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
+    "aa1dc73": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
 }
 
 
