@@ -121,10 +121,12 @@ def test_a_series_of_calls_does_not_hide_a_failover(any_server):
         await subscribed_to(sentinel)
         await aeventually(lambda: new.admin().delete("job"))
         await aeventually(lambda: begin_failover(sentinel, NAME), PATIENCE)
-        for _ in range(24):
-            if lock.is_locked():
-                keep_gil(1.1 * routes.SENTINEL_REPLY_TIMEOUT)
+        calls = 0
+        while lock.is_locked() and calls < 24:
+            keep_gil(1.1 * routes.SENTINEL_REPLY_TIMEOUT)
+            calls += 1
         assert_exclusive(not lock.is_locked())
+        assert calls <= 12  # a stalled sentinel announces late
         await aclose(client)
 
     with replicated(any_server.kind) as (old, new):

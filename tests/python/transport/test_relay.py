@@ -158,7 +158,7 @@ def test_nothing_is_left_when_the_loop_ends(
 
     async def main() -> None:
         client = fakeredis.FakeAsyncRedis(server=server)
-        locks.append(Redisson(client, key="x"))
+        locks.append(Redisson(client, key="x", ex=LONG_LEASE))
         assert await locks[0].acquire()
         asyncio.create_task(Redisson(client, key="x", retry_count=None).acquire())
         await aeventually(lambda: stats(client)["waiting_now"])
