@@ -14,9 +14,9 @@ struct watchdog {
     struct conn *conn;
     struct message replies[KEYS_MAX]; /* With protection, these replies wait for their barrier. */
     int reply_count;
-    int64_t acknowledged;  /* The reply to WAIT. */
-    bool hindered;         /* A fault has affected the thread during this stall. */
-    arl_ns stall_began_at; /* When this stall began. */
+    int64_t acknowledged; /* The reply to WAIT. */
+    bool hindered;        /* A fault has affected the thread during this stall. */
+    arl_ns loop_ran_at;   /* The local time of the loop's last sign of life before this stall. */
 };
 
 void watchdog_start(struct process *process);
