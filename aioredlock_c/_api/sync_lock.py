@@ -28,6 +28,7 @@ from .._io_thread.thread import io_thread, on_io_thread, submit
 from .._options import LockOptions, WaitPolicy
 from .._queries.queries import can_send_sync, key_exists
 from .._session.protection import reject_user_token
+from .._transport.detect import pinned
 from ..exceptions import LockError, LockLostError
 from . import holding, redis_py_lock
 from .redis_py_lock import RELEASE_STEPS, Polling, RedisPyInterface
@@ -168,6 +169,7 @@ class GuardedLock(RedisPyInterface, SignalGuard):
         # With thread_local=False any thread may release, so a second acquire by this one is no self-deadlock.
         owner = None if isinstance(self.local, SimpleNamespace) else caller.owner
         with holding.ObservedWait(self, client, name, threaded=True) as observed:
+            client = pinned(client)
             server_key, wait = resolve(client, self._arl_binary_name or name, wait)
             hold = KeyHold(client, name, server_key, self._arl_options, owner)
             hold.caller = caller.ref

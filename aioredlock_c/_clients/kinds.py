@@ -6,6 +6,7 @@ import functools
 import importlib.util
 from typing import NamedTuple, TypeGuard
 
+from .._pinned import PinnedClient
 from .cluster import ClusterClient
 from .errors import CLIENT_CLASSES
 from .redis_py import library_module, library_of, pool_or_client
@@ -26,7 +27,7 @@ class ClientKind(NamedTuple):
 def kind_of(client: object) -> ClientKind:
     """Classify a client. The cache is keyed by the two classes, so a new client finds its result there too."""
     connection_class = getattr(pool_or_client(client), "connection_class", None)
-    client_class: type = type(client)
+    client_class: type = client.client_class if type(client) is PinnedClient else type(client)
     return _classify(client_class, connection_class if isinstance(connection_class, type) else None)
 
 
@@ -43,6 +44,12 @@ def _classify(client_class: type, connection_class: type | None) -> ClientKind:
         has_known_connections=bool(library_of(connection_class)),
         helper=helpers[0] if helpers else None,
     )
+
+
+def has_fixed_pool(client_class: type) -> bool:
+    """Tell whether the class is that of a library's client, whose pool does not depend on who asks for it."""
+    is_computed = isinstance(getattr(client_class, "connection_pool", None), property)
+    return _classify(client_class, None).is_client_class and not is_computed
 
 
 def is_cluster(client: object) -> TypeGuard[ClusterClient]:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from types import FunctionType, MethodType
 
 from .._compat.tracing import package_of, without_tracing
+from .._pinned import class_of
 from .._state import PerPool
 from .redis_py import LIBRARIES, pool_or_client
 from .types import Client
@@ -42,6 +43,13 @@ def overrides_commands(client: object) -> bool:
     return False
 
 
+def forwards_commands(proxy: object, client: object) -> bool:
+    """Tell whether a proxy's methods for commands are those of the client, unchanged."""
+    pairs = ((getattr(proxy, name, None), getattr(client, name, None)) for name in COMMAND_METHODS)
+    # A wrapper that is made with wrapt is equal to the method that it wraps.
+    return all(type(shown) is type(own) and shown == own for shown, own in pairs)
+
+
 def record_rewrite(client: Client) -> None:
     """Remember that the client has rewritten a key."""
     _rewriting_pools.set(pool_or_client(client), True)
@@ -63,7 +71,7 @@ def verbatim_executor(client: Client) -> Callable[..., object]:
         if is_library_code(original := inspect.unwrap(method)):
             return MethodType(original, target)
     raise TypeError(
-        f"Cannot send a lock command through {type(client).__name__} without rewriting its key twice. "
+        f"Cannot send a lock command through {class_of(client).__name__} without rewriting its key twice. "
         "Override execute_command in a subclass instead of replacing it in the library's class."
     )
 

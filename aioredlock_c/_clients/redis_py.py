@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from .._log import log
+from .._pinned import class_of
 from .errors import CLOSED
 
 LIBRARIES = frozenset({"redis", "valkey", "aioredis"})
@@ -50,7 +51,7 @@ RAW_REPLY: Mapping[str, object] = {"NEVER_DECODE": True}
 
 def closed_error(client: object, subject: str) -> Exception:
     """Return the client's error for a call that `aclose()` has ended. `subject` is, for example, "lock 'name'"."""
-    return errors_of(type(client)).ConnectionError(f"{subject}: {CLOSED}")
+    return errors_of(class_of(client)).ConnectionError(f"{subject}: {CLOSED}")
 
 
 def pool_or_client(client: object) -> object:

@@ -12,7 +12,7 @@ from .._clients.redis_py import caches_replies
 from .._clients.types import Client
 from .._keys import fence_key
 from .._transport.cluster import address_of
-from .._transport.detect import effective_client, may_rewrite_keys
+from .._transport.detect import effective_client, may_rewrite_keys, pinned
 from .._transport.relay import Relay
 from .limiter import task_limiter, thread_limiter
 from .request import Argument, CommandRequest, ScriptRequest, VerbatimRequest, encode_binary
@@ -161,6 +161,7 @@ async def server_key_ttl(client: Client, key: str) -> int:
 
 def send_sync(client: Client, query: Query[T]) -> T:
     """Like `send`, on the calling thread. Only the client's own timeouts apply. Requires `can_send_sync(client)`."""
+    client = pinned(client)
     request = _request_for(client, query)
     return thread_limiter(client, request.node).run(request.send_sync)
 

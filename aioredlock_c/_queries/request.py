@@ -23,6 +23,7 @@ from .._clients.types import Client, awaitable_reply
 from .._compat.cpython import raised_by_signal_handler
 from .._compat.event_loop import timeout
 from .._compat.threads import in_thread
+from .._pinned import class_of
 from .._transport.relay import Relay
 
 T = TypeVar("T")
@@ -76,7 +77,7 @@ class CommandRequest(Generic[T]):
         first, failure = failures[0], failures[-1]
         if type(failure) is asyncio.TimeoutError:
             # The retry's short limit may interrupt the client's own backoff, and must not hide a refused connection.
-            no_reply = errors_of(type(self.client)).TimeoutError(NO_REPLY)
+            no_reply = errors_of(class_of(self.client)).TimeoutError(NO_REPLY)
             failure = first if failed_to_connect(first) else no_reply
         raise self._explained(hidden(failure, await _credentials(self.client), handled))
 

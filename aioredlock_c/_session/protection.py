@@ -17,7 +17,7 @@ from .._compat import clock
 from .._compat.weak import WeakKeys
 from .._core import _sessions
 from .._log import log
-from .._transport.detect import effective_client, has_test_double, pools_of
+from .._transport.detect import effective_client, has_test_double, pinned, pools_of
 from .._transport.relay import Relay
 
 MAX_REPLICAS = 1000
@@ -124,7 +124,7 @@ def protect_locks(redis: Client, *, replicas: SupportsIndex, grace: Seconds = 10
             _register(redis, protection)
     else:
         pools_of(redis, blocking=None)
-        _register(redis, protection)
+        _register(pinned(redis), protection)
 
 
 def _replica_count(value: SupportsIndex) -> int:

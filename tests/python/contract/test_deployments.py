@@ -6,10 +6,13 @@ import pytest
 import redis.asyncio
 from support import tls
 from support.client_kinds import close
+from support.client_proxies import ContextProxy, Prefixing
 from support.clusters import call, running_cluster
 from support.pages import acl_commands
 from support.servers import HOST, running_server, start_server
+from werkzeug.local import LocalProxy
 
+from aioredlock_c import protect_locks, stats, sync
 from contract.scene import Scene
 from contract.subjects import SELECTED
 
@@ -74,6 +77,31 @@ def test_cluster_with_documented_acl_permissions(any_server):
             assert_nothing_denied(node)
 
 
+@pytest.mark.slow
+def test_cluster_client_behind_a_proxy(any_server):
+    if any_server.kind == "redis6":
+        pytest.skip("queues on a cluster need Redis 7")
+
+    def connect(module):
+        client = module.RedisCluster(host=HOST, port=cluster.primaries[0].port)
+        return LocalProxy(lambda: client)
+
+    with running_cluster(any_server.kind) as cluster:
+        cluster.tolerate_stalls()
+        check_all(*cluster.primaries, connect=connect)
+        with redis.RedisCluster(host=HOST, port=cluster.primaries[0].port) as client:
+            with pytest.raises(
+                TypeError, match="must be a synchronous client"
+            ):  # its prefix would be bypassed
+                sync.Lock(Prefixing(client), "nightly")
+            proxy = ContextProxy()
+            proxy.lead_to(client)
+            protect_locks(proxy, replicas=0)
+            assert stats(client)["protected"]
+            with pytest.raises(TypeError, match="cannot protect"):
+                sync.Lock(proxy, "nightly").acquire(token="mine")
+
+
 def test_sentinel(any_server):
     with running_server(any_server.kind) as server:
         config = f"sentinel monitor main {HOST} {server.port} 1\n"
@@ -105,7 +133,7 @@ def test_client_that_decodes_responses(store):
 
 def test_client_that_prefixes_keys(any_server):
     def connect(module):
-        class Prefixing(module.Redis):
+        class Shop(module.Redis):
             def execute_command(self, verb, *words, **options):
                 words = list(words)
                 places = range(2, 2 + int(words[1])) if verb.startswith("EVAL") else []
@@ -113,7 +141,7 @@ def test_client_that_prefixes_keys(any_server):
                     words[index] = b"shop:" + self.get_encoder().encode(words[index])
                 return super().execute_command(verb, *words, **options)
 
-        return Prefixing(host=HOST, port=server.port, **CREDENTIALS)
+        return Shop(host=HOST, port=server.port, **CREDENTIALS)
 
     with running_server(any_server.kind) as server:
         # The server denies every key that has no prefix, or has it twice.
