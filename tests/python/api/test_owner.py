@@ -121,6 +121,17 @@ def test_an_invalid_label_is_refused(label: str) -> None:
         label_locks(label)
 
 
+@pytest.mark.parametrize("label", [3, 0, None, b"billing", ["billing"]], ids=repr)
+def test_a_label_that_is_not_text_is_refused(label):
+    with pytest.raises(TypeError, match=f"label must be a str, not {type(label).__name__}"):
+        label_locks(label)
+
+
+def test_a_missing_label_is_a_value_error_too():
+    with pytest.raises(ValueError, match="label"):
+        label_locks(None)
+
+
 @pytest.mark.parametrize(
     ("url", "expected"),
     [
