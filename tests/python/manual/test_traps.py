@@ -1,4 +1,4 @@
-"""The traps that the guide warns of, and their safe forms."""
+"""The traps that the manual warns of, and their safe forms."""
 
 import asyncio
 from contextlib import aclosing, closing
