@@ -27,7 +27,7 @@ class ClientKind(NamedTuple):
 def kind_of(client: object) -> ClientKind:
     """Classify a client. The cache is keyed by the two classes, so a new client finds its result there too."""
     connection_class = getattr(pool_or_client(client), "connection_class", None)
-    client_class: type = client.client_class if type(client) is PinnedClient else type(client)
+    client_class: type = type(client.given if type(client) is PinnedClient else client)
     return _classify(client_class, connection_class if isinstance(connection_class, type) else None)
 
 

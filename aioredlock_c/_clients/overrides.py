@@ -50,6 +50,12 @@ def forwards_commands(proxy: object, client: object) -> bool:
     return all(type(shown) is type(own) and shown == own for shown, own in pairs)
 
 
+def owner_of_commands(client: object) -> object:
+    """Return the client or the wrapper to which a proxy forwards all commands, or None if there is no such object."""
+    owners = (getattr(getattr(client, name, None), "__self__", None) for name in COMMAND_METHODS)
+    return next((each for each in owners if each is not None and forwards_commands(client, each)), None)
+
+
 def record_rewrite(client: Client) -> None:
     """Remember that the client has rewritten a key."""
     _rewriting_pools.set(pool_or_client(client), True)

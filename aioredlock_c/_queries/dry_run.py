@@ -17,6 +17,7 @@ from .._clients.kinds import is_blocking
 from .._clients.overrides import COMMAND_METHODS, LOW_LEVEL_EXECUTE, is_library_code
 from .._clients.redis_py import LIBRARIES
 from .._clients.types import Client
+from .._pinned import unpinned
 from .queries import key_request
 
 _KEY_POSITION = 3  # EVALSHA, digest, number of keys, key
@@ -32,7 +33,7 @@ class DryRun:
     """One dry run. Call `start`, await its result if needed, and pass the reply or error class to `key`."""
 
     def __init__(self, client: Client, name: str | bytes) -> None:
-        self.client, self._name = client, name
+        self.client, self._name = unpinned(client), name
         # An override may keep the twin, for example in a shared cache. Only the command with this mark is intercepted.
         self.mark = f"dry-run-{next(_run_numbers)}"
         self.recorded: object = None

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 import redis
@@ -277,6 +278,40 @@ async def test_a_proxy_of_fakeredis(scene):
     proxy, server = ContextProxy(), FakeServer()
     proxy.lead_to((FakeRedis if scene.subject.threaded else FakeAsyncRedis)(server=server))
     assert await done(use(scene, create(scene, proxy), lambda _: FakeRedis(server=server).keys()))
+
+
+@for_each()
+async def test_a_patch_of_fakeredis_behind_a_proxy_applies_only_while_it_is_active(scene):
+    fake = (FakeRedis if scene.subject.threaded else FakeAsyncRedis)(server=FakeServer())
+    client = SimpleLazyObject(lambda: fake)
+    for _ in range(2):  # the first patch precedes the lock connection
+        with mock.patch.object(fake, "execute_command", wraps=fake.execute_command) as spy:
+            await done(use(scene, create(scene, client)))
+        assert any(call.args[0] == "SET" for call in spy.call_args_list)
+
+
+@for_each()
+async def test_a_subclass_with_its_own_pool_needs_no_connection_for_its_prefix(scene):
+    pool = scene.client.connection_pool
+
+    class TenantClient(type(scene.client)):
+        connection_pool = property(lambda _: pool, lambda _, pool: None)
+
+        def evalsha(self, digest, count, key, *arguments):
+            return super().evalsha(digest, count, f"shop:{key}", *arguments)
+
+    keys = await done(use(scene, create(scene, TenantClient(connection_pool=pool)), lambda _: scene.keys()))
+    assert keys and all(key.startswith("shop:") for key in keys)
+    assert not pool._available_connections
+
+
+@for_each([subject for subject in SELECTED if subject.kind == "lock"])
+async def test_owned_asks_the_former_client_after_another_wrapper_was_assigned(scene):
+    lock = create(scene, Tracing(scene.client))
+    assert await done(lock.acquire())
+    lock.redis = Tracing(scene.new_client(db=OTHER_DB))
+    assert await done(lock.owned())
+    await done(lock.release())
 
 
 @for_each()
