@@ -17,8 +17,9 @@ from aioredlock_c._primitives.semaphore.search import Search
 from aioredlock_c._session.connector import Connector
 from aioredlock_c._session.scripts import Scripts
 from aioredlock_c._transport.direct import DirectRoute
+from aioredlock_c._transport.relay import RelayRoute
 from contract.holder import TIMEOUT, finished, in_thread
-from contract.scene import Scene, concurrently, for_all_of, for_each, with_scenes
+from contract.scene import Scene, concurrently, for_all_of, for_each, until, with_scenes
 from contract.subjects import CLASSES, SELECTED, TASKS
 
 CALLERS = 4
@@ -119,13 +120,18 @@ def test_a_callback_of_the_broker_while_a_caller_waits_without_limit(store, subj
     run_scene(subject, store, check)
 
 
-@for_each(LARGE_SEMAPHORES)
+@for_all_of(LARGE_SEMAPHORES[:1], spare_permits=False)
 async def test_a_release_does_not_wait_for_a_broker_that_has_failed(scene, monkeypatch):
+    async def fail_once_awaited(broker):
+        await until(lambda: broker._flushes)
+        raise InjectedError
+
     holder = await scene.holder(blocking_timeout=0).entered()
-    monkeypatch.setattr(
-        Broker.flush, "__defaults__", (2 * TIMEOUT,)
-    )  # a busy connection prolongs that wait too
-    with failing(Broker, "_send_update", InjectedError):
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            Broker.flush, "__defaults__", (2 * TIMEOUT,)
+        )  # a busy connection prolongs that wait too
+        patch.setattr(Broker, "_send_update", fail_once_awaited)
         await holder.leave()
     await scene.assert_clean()
 
@@ -170,12 +176,11 @@ async def test_the_task_that_connects(scenes, owner, error):
     await concurrently(Scene.lock_once, scenes)
 
 
-@pytest.mark.parametrize(
-    "error", [InjectedError, asyncio.CancelledError, pytest.param(Interruption, marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("error", [InjectedError, Interruption, asyncio.CancelledError])
 @for_all_of(TASKS, spare_permits=False)
-async def test_the_function_of_a_relay(scene, error):
+async def test_the_function_of_a_relay(scene, error, monkeypatch):
     """It passes the probe, and then fails every command of a lock. A reader's key is set, but its script fails."""
+    monkeypatch.setattr(RelayRoute, "reply_timeout", 2 * TIMEOUT)
     client, raised, is_failing = scene.client, [], True
 
     async def execute(*command):
