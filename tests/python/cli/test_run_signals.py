@@ -88,11 +88,29 @@ def test_a_signal_reaches_background_children_when_the_first_process_has_ended(r
 
 
 @slow
-def test_sigterm_ends_a_suspended_command(runs):
+def test_sigusr1_does_not_stop_background_children_that_ignore_it(runs):
+    """The status is that of the first process, so it would not show that their work was cut short."""
+    run = runs.script(f"exec 3<&0; (trap '' USR1; {WAITS}; echo done) <&3 & echo $$")
+    first = int(min(run.line(), run.line()))  # the other line is "ready"
+    wait_until(lambda: not psutil.pid_exists(first))
+    run.send_signal(signal.SIGUSR1)
+    runs.wait_for_renewal()  # the wrapper has handled the signal by then
+    run.proceed()
+    assert run.result() == (0, "done\n", "")
+
+
+@slow
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_ends_a_suspended_command(runs, number):
     run = runs.script(WAITS).ready()
     suspend(run.children()[1])
-    run.terminate()
-    assert run.result() == (-15, "", "")
+    run.send_signal(number)
+    assert run.result() == (-number, "", "")
+
+
+@slow
+def test_a_command_that_suspends_itself_without_a_terminal_is_resumed(runs):
+    assert runs.script("kill -TSTP $$; echo resumed").result() == (0, "resumed\n", "")
 
 
 @slow
@@ -117,6 +135,24 @@ def test_a_signal_ends_the_wait(runs, number, status):
         runs.wait_for_waiters(1)
         run.send_signal(number)
         assert run.result() == (status, "", "")
+
+
+# A signal arrives during the last command before the start, and the client library swallows the cancellation.
+SWALLOWS_A_CANCELLATION = """
+import asyncio, contextlib, signal
+from aioredlock_c import Lock
+async def fence(self):
+    signal.raise_signal(signal.SIGTERM)
+    with contextlib.suppress(asyncio.CancelledError):
+        await asyncio.Event().wait()
+    return 1
+Lock.fence = fence
+"""
+
+
+@slow
+def test_a_signal_just_before_the_start_is_not_lost(runs):
+    assert runs.patched(SWALLOWS_A_CANCELLATION, "echo ran").result() == (-15, "", "")
 
 
 @slow
@@ -238,6 +274,16 @@ def test_a_prompt_of_another_process_than_the_first(terminal, command):
 
 @slow
 @linux_only
+def test_a_prompt_under_a_nested_run_that_has_no_terminal_to_lend(terminal):
+    """A script keeps the terminal at the start of a command without input."""
+    tty = terminal("RUN -- RUN --limit 1 -- sh -c 'read a </dev/tty; echo got $a' </dev/null; true")
+    tty.type("one\n")
+    tty.expect("got one")
+    assert tty.shell.wait(TIMEOUT) == 0
+
+
+@slow
+@linux_only
 def test_a_child_that_suspends_itself_is_resumed(terminal):
     """An editor does that after Ctrl-Z, once it has restored the screen."""
     tty = terminal("RUN -- sh -c 'read a; sh -c \"kill -TSTP \\$\\$\"; echo got $a'")
@@ -276,9 +322,10 @@ def test_ctrl_z_does_not_suspend_the_wrapper(terminal):
 
 
 @slow
-def test_a_background_job_gets_the_terminal_only_after_fg(terminal):
+def test_a_background_job_gets_the_terminal_only_after_fg(runs, terminal):
     tty = terminal("set -m; RUN -- sh -c 'echo ready; read a; echo got $a' & read b; echo shell $b; fg")
     tty.expect("ready")
+    runs.wait_for_renewal()  # by then, the wrapper has failed to lend the terminal
     tty.type("one\n")
     tty.expect("shell one")
     tty.type("two\n")
@@ -332,6 +379,25 @@ def test_a_script_keeps_the_terminal_beside_its_background_job(terminal):
     assert tty.is_with_the_shell()
     tty.type("\n")
     assert tty.shell.wait(TIMEOUT) == 0
+
+
+@slow
+def test_an_orphan_that_ends_before_the_command_changes_nothing(terminal):
+    """The wrapper adopts the orphan, and must not take it for the command or for the witness."""
+    script = (
+        "orphan=$(sleep 600 >&- & echo $!); kill $orphan; while kill -0 $orphan; do sleep 0.05; done; exit 3"
+    )
+    assert terminal(f"exec RUN -- sh -c '{script}'").shell.wait(TIMEOUT) == 3
+
+
+@slow
+def test_without_ctrl_c_the_processes_that_the_command_has_left_go_on(runs, terminal, tmp_path):
+    child = f"echo ready; until [ -e {tmp_path}/end ]; do sleep 0.05; done; echo done"
+    tty = terminal(f"RUN -- sh -c '({child}) &'; echo status $?")
+    tty.expect("ready")
+    runs.wait_for_renewal()  # the first process and the witness have ended by then
+    (tmp_path / "end").touch()
+    assert "done" in tty.expect("status 0")
 
 
 @slow
