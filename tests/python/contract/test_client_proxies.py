@@ -37,6 +37,7 @@ from contract.scene import Scene, for_all_of, for_each, until
 from contract.subjects import CLASSES, LONG_LEASE, SELECTED, THREADS
 
 OTHER_DB = 9
+LOCKS = [subject for subject in CLASSES if subject.export == "Lock"]
 SEMAPHORES = [subject for subject in CLASSES if subject.export == "Semaphore"]
 
 
@@ -266,11 +267,25 @@ async def test_objects_that_create_their_client_later(scene):
         assert await done(use(scene, create(scene, client), lambda _: scene.keys()))
 
 
+def new_relay(scene, **options):
+    client = scene.new_client(threaded=True, **options)
+    return Relay(lambda *command: asyncio.to_thread(client.execute_command, *command))
+
+
 @for_each()
 async def test_a_proxy_of_a_relay(scene):
-    client = scene.new_client(threaded=True)
-    relay = Relay(lambda *command: asyncio.to_thread(client.execute_command, *command))
+    relay = new_relay(scene)
     assert await done(use(scene, create(scene, LocalProxy(lambda: relay)), lambda _: scene.keys()))
+
+
+@for_each(LOCKS)
+async def test_owned_follows_a_proxy_to_another_relay(scene):
+    relays = [new_relay(scene)]
+    lock = create(scene, LocalProxy(lambda: relays[-1]))
+    assert await done(lock.acquire()) and await done(lock.owned())
+    relays.append(new_relay(scene, db=OTHER_DB))
+    assert not await done(lock.owned())
+    await done(lock.release())
 
 
 @for_each()
@@ -283,9 +298,9 @@ async def test_a_proxy_of_fakeredis(scene):
 @for_each()
 async def test_a_patch_of_fakeredis_behind_a_proxy_applies_only_while_it_is_active(scene):
     fake = (FakeRedis if scene.subject.threaded else FakeAsyncRedis)(server=FakeServer())
-    client = SimpleLazyObject(lambda: fake)
-    for _ in range(2):  # the first patch precedes the lock connection
-        with mock.patch.object(fake, "execute_command", wraps=fake.execute_command) as spy:
+    client = ContextProxy(default=fake)
+    for target in fake, fake, client:  # the first patch precedes the lock connection
+        with mock.patch.object(target, "execute_command", wraps=fake.execute_command) as spy:
             await done(use(scene, create(scene, client)))
         assert any(call.args[0] == "SET" for call in spy.call_args_list)
 
@@ -305,7 +320,7 @@ async def test_a_subclass_with_its_own_pool_needs_no_connection_for_its_prefix(s
     assert not pool._available_connections
 
 
-@for_each([subject for subject in SELECTED if subject.kind == "lock"])
+@for_each(LOCKS)
 async def test_owned_asks_the_former_client_after_another_wrapper_was_assigned(scene):
     lock = create(scene, Tracing(scene.client))
     assert await done(lock.acquire())
