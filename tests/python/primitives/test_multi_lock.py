@@ -55,6 +55,19 @@ def test_a_waiter_keeps_only_earlier_keys_and_checks_them_again(form, names):
     form.run(main)
 
 
+def test_a_waiter_waits_for_each_key_in_turn(aio, names):
+    async def main(client):
+        holds = [await RLock(aio.client(), name, lease=LONG).acquire() for name in names]
+        waiter = asyncio.create_task(MultiLock(client, names, lease=LONG).acquire())
+        for name, hold in zip(names, holds, strict=True):
+            await aeventually(lambda name=name: waiter.done() or aio.admin.exists(f"{name}:arl-queue"))
+            assert not waiter.done()
+            await hold.release()
+        await (await waiter).release()
+
+    aio.run(main)
+
+
 @pytest.mark.mutual_exclusion
 def test_opposite_orders_do_not_deadlock(run, any_server, names):
     async def main():
@@ -127,6 +140,19 @@ def test_a_reentered_key_is_checked_too(form, names):
                     pytest.fail("entered without the first key")
 
     form.run(main)
+
+
+def test_a_reentered_key_that_is_lost_is_raised_although_another_is_busy(aio, names):
+    async def main(client):
+        outer = await RLock(client, names[0], lease=LONG).acquire()
+        aio.admin.delete(names[0])
+        aio.admin.set(names[1], "somebody else")
+        for call in outer.fence, lambda: MultiLock(client, names).acquire(False), outer.release:
+            with pytest.raises(LockLostError, match="deleted"):
+                await call()
+        aio.admin.delete(names[1])
+
+    aio.run(main)
 
 
 @pytest.mark.slow
