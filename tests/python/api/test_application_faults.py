@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from conftest import Run, keys_left, run_on_loop
 from support.clients import Client, free, held_by_another, make_client, value_of
+from support.exclusion import assert_owns
 from support.losing import LONG_LEASE, skip_time
 from support.programs import run_clean
 from support.servers import Server
@@ -261,7 +262,7 @@ def test_a_waiter_that_is_destroyed_on_another_thread(run: Run, any_server: Serv
             if not handed_off:
                 await held.release()
             assert await asyncio.wait_for(task, 2) is True
-            assert value_of(any_server, key) == successor.uuid()
+            assert_owns(successor, value_of(any_server, key))
             await successor.release()
 
     run(main, any_server)

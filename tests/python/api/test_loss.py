@@ -12,6 +12,7 @@ import pytest
 import redis.asyncio
 from conftest import Run
 from support.clients import Client, free, held_by_another, on_server
+from support.exclusion import assert_exclusive
 from support.losing import LONG_LEASE, outlive, skip_time, told, until_lost
 from support.proxied import proxy_before, via
 from support.servers import Server
@@ -317,7 +318,7 @@ def test_an_outage_ends_the_hold_exactly_at_the_end_of_its_lease(
                 assert time.monotonic() > end - 0.01
                 proxy.accept()
                 await asyncio.sleep(EX)
-                assert not lock.is_locked()
+                assert_exclusive(not lock.is_locked())
 
     run(main)
     (text,) = (text for text in told(caplog) if "lock server" not in text)  # a long outage is logged, too

@@ -179,6 +179,16 @@ class Scene:
                 await self.rival(rival, blocking_timeout=0).leave()
                 assert_exclusive(False, f"{self.subject} did not exclude {rival.kind}")
 
+    def assert_keeps(self, holder, keys):
+        """Check that exactly these keys exist. To consider the lease valid without one of them is a violation."""
+        found = self.keys()
+        is_intact = set(keys) <= set(found)
+        assert_exclusive(
+            is_intact or self.subject.is_decorator or not holder.handle.is_locked(),
+            f"{self.subject} is held with only {found}",
+        )
+        assert found == keys
+
     async def assert_clean(self):
         await until(lambda: not self.keys(), lambda: f"left on the server: {self.keys()}")
         gauges = functools.partial(self.counts, "waiting_now", "held_now")

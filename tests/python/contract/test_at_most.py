@@ -172,8 +172,11 @@ def test_the_server_enforces_the_limit_of_a_blocked_loop(store):
             started_at = time.monotonic()
             holders = await concurrently(lambda s: s.holder(**options, on_lost=losses[s]).entered(), scenes)
             entered_at = time.monotonic()
-            time.sleep(max(started_at + SHORT_LIMIT - 0.5 - entered_at, 0))
-            assert all(scene.keys() for scene in scenes)
+            keys = {scene: scene.keys() for scene in scenes}
+            time.sleep(max(started_at + SHORT_LIMIT - 0.5 - time.monotonic(), 0))
+            for scene, holder in zip(scenes, holders, strict=True):
+                scene.assert_keeps(holder, keys[scene])
+            assert all(keys.values())
             time.sleep(max(entered_at + SHORT_LIMIT + 0.2 - time.monotonic(), 0))
             # A reader's entry in the set of readers counts only while the reader's own key exists.
             assert [

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 from redis.exceptions import ConnectionError, TimeoutError
-from support.exclusion import assert_exclusive
+from support.exclusion import as_violation, assert_exclusive
 
 from aioredlock_c import LockLostError, watch_locks
 from contract.holder import finished
@@ -24,7 +24,7 @@ async def test_renewal_outlasts_the_lease(scene):
     holder = await scene.holder(lease=SHORT_LEASE).entered()
     keys = scene.keys()
     await asyncio.sleep(SHORT_LEASE * 1.2)
-    assert scene.keys() == keys
+    scene.assert_keeps(holder, keys)
     await holder.leave()
 
 
@@ -37,11 +37,12 @@ async def test_loss_of_any_key_is_reported_once(scene):
         holder = await scene.holder(lease=SHORT_LEASE, on_lost=lambda *loss: losses.append(loss)).entered()
         keys = essential_keys(scene)
         scene.admin.delete(keys[index])
-        await until(lambda: len(losses) > index, lambda: f"the loss of {keys[index]} was not reported")
+        with as_violation():
+            await until(lambda: len(losses) > index, lambda: f"the loss of {keys[index]} was not reported")
         handle, error = losses[index]
+        assert_exclusive(not handle.is_locked() and handle.remaining() == 0)
         assert scene.subject.is_decorator or handle is holder.handle
         assert error.reason == "deleted" and scene.name in str(error)
-        assert not handle.is_locked() and handle.remaining() == 0
         with pytest.raises(LockLostError) as raised:
             handle.ensure_held()
         assert type(error) is LockLostError

@@ -444,6 +444,7 @@ ENDING = """
 import asyncio, sys, time
 import redis.asyncio
 from aioredlock_c import Redisson
+from support.exclusion import assert_exclusive
 
 async def on_lost(lock, error):
     await asyncio.sleep(3600)
@@ -453,7 +454,7 @@ async def main(port, key):
     locks = [Redisson(client, key=f"{key}-{n}", ex=0.1, on_lost=on_lost, stall_limit=0) for n in range(10)]
     assert await asyncio.gather(*(lock.acquire() for lock in locks)) == [True] * 10
     time.sleep(0.2)
-    assert not any(lock.is_locked() for lock in locks)
+    assert_exclusive(not any(lock.is_locked() for lock in locks))
     for _ in range(int(sys.argv[3])):
         await asyncio.sleep(0)
     await client.aclose()

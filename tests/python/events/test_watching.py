@@ -14,6 +14,7 @@ import redis.asyncio
 import redis.exceptions
 from conftest import Run
 from support.clients import Client, client_of
+from support.exclusion import as_violation
 from support.losing import LONG_LEASE, skip_time
 from support.servers import Server, free_port
 from support.waiting import aeventually
@@ -113,7 +114,8 @@ def test_tasks_that_share_an_object_have_their_own_events(
             async with lock:
                 if lost:
                     await client.set(key, "somebody else", px=600)  # until the next renewal finds it
-                    await aeventually(lambda: not lock.is_locked())
+                    with as_violation():
+                        await aeventually(lambda: not lock.is_locked())
                     await asyncio.sleep(0.3)  # other tasks hold the lock meanwhile
 
         results = await asyncio.gather(*(work(i == 1) for i in range(6)), return_exceptions=True)

@@ -56,10 +56,11 @@ def test_jobs_take_turns_without_stalls(any_server, job):
                 stack.callback(stack.enter_context(subprocess.Popen(command, env=environment())).kill)
             results = [each.latest_result(timeout=60) for each in jobs]
         assert all(result.type is result.Type.SUCCESSFUL for result in results)
-        assert len({result.worker_name for result in results}) > 1
         visits = sorted(result.return_value for result in results)
-        for turn, ((_, left_at, _), (entered_at, _, _)) in enumerate(itertools.pairwise(visits), 1):
-            assert_exclusive(left_at <= entered_at)
+        changes = [(earlier[1], later[0]) for earlier, later in itertools.pairwise(visits)]
+        assert_exclusive(all(left_at <= entered_at for left_at, entered_at in changes))
+        assert len({result.worker_name for result in results}) > 1
+        for turn, (left_at, entered_at) in enumerate(changes, 1):
             # Each job imports this module first, so the lock may have been free before anyone asked for it.
             first_asked_at = min(asked_at for _, _, asked_at in visits[turn:])
             assert entered_at - max(left_at, first_asked_at) < MAX_HAND_OVER

@@ -10,7 +10,7 @@ import pytest
 import redis
 import rq
 from support import fixtures, pages
-from support.exclusion import assert_exclusive
+from support.exclusion import assert_exclusive, assert_waits
 from support.waiting import eventually
 
 from aioredlock_c import sync
@@ -121,13 +121,13 @@ def test_lambda_handler(own_server):
     """Lambda passes the event and the context by position."""
     admin, module = own_server.admin(), pages.imported("handler.py", own_server.url)
     with module.redis, redis.Redis.from_url(own_server.url) as other, ThreadPoolExecutor(1) as pool:
-        with sync.Lock(other, "lock:order:7"):
+        with sync.Lock(other, "lock:order:7") as lock:
             waiting = pool.submit(module.handler, {"order": "7"}, object())
             eventually(lambda: waiting.done() or admin.type("lock:order:7:arl-queue") == "list", 30)
             connections = admin.info()["total_connections_received"]
             assert module.handler({"order": "8"}, object()) == "shipped 8"
+            assert_waits(waiting, lock)
             assert admin.info()["total_connections_received"] == connections
-            assert not waiting.done()
         assert waiting.result(30) == "shipped 7"
     assert not admin.exists("lock:order:7", "lock:order:8")
 

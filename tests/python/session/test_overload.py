@@ -8,6 +8,7 @@ import weakref
 import pytest
 import redis
 from support import fixtures
+from support.exclusion import assert_exclusive
 from support.proxied import connect_locks, proxy_before, via
 from support.proxy import Proxy
 from support.scripted_server import GOOD, Pause, ScriptedServer
@@ -174,8 +175,9 @@ def test_blocking_timeout_limits_only_the_acquire(run, any_server, key, call):
             assert await lock.acquire()
             proxy.delay = 0.6
             await call(lock)
-            assert lock.is_locked() is (call is Lock.reacquire)
-            assert any_server.admin().delete(key) == lock.is_locked()
+            existed = any_server.admin().delete(key)
+            assert_exclusive(existed or not lock.is_locked(), "a lock is held without its key")
+            assert existed == lock.is_locked() == (call is Lock.reacquire)
 
     with proxy_before(any_server) as proxy:
         run(main)

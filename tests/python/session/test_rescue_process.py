@@ -142,10 +142,12 @@ def test_a_killed_or_suspended_process_frees_its_lock_within_a_lease(tls_server,
 
 
 FORK = """
+from support.exclusion import assert_exclusive
 client = redis.from_url(url)
 with sync.Lock(client, "parent", lease=1) as inherited:
     if (child := os.fork()) == 0:
-        assert not inherited.is_locked() and not rescue_threads()
+        assert_exclusive(not inherited.is_locked())
+        assert not rescue_threads()
         with sync.Lock(client, "child", lease=1):
             keep_gil(1.6)
         os._exit(0)

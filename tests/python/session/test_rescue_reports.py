@@ -10,6 +10,7 @@ import pytest
 import redis.asyncio
 from support import fixtures, gil
 from support.clusters import call
+from support.exclusion import assert_exclusive
 from support.forms import done
 from support.gil import keep_gil, needs_gil
 from support.protected import replicated, suspended
@@ -39,7 +40,7 @@ def assert_losses_say(expected, url, fault=lambda: None, **options):
                 assert lock.acquire()
                 with fault() or contextlib.nullcontext():
                     keep_gil(STALL)
-                    assert not any(hold.is_locked() for hold in holds)
+                    assert_exclusive(not any(hold.is_locked() for hold in holds))
                 for hold in holds:
                     with pytest.raises(LockLostError, match=expected) as raised:
                         await done(hold.release())

@@ -18,7 +18,7 @@ from redis.asyncio.retry import Retry
 from redis.backoff import ConstantBackoff, NoBackoff
 from redis.exceptions import ConnectionError, TimeoutError
 from support.clients import close_client, free, held_by_another, value_of
-from support.exclusion import assert_owns
+from support.exclusion import as_violation, assert_exclusive, assert_owns
 from support.programs import run_clean
 from support.proxied import SLACK, connect_locks, proxy_before, via
 from support.proxy import Proxy
@@ -192,8 +192,8 @@ def test_a_release_ends_with_its_lease_at_the_latest(
             begin = time.monotonic()
             with contextlib.suppress(ConnectionError, TimeoutError):
                 await lock.release()
+            assert_exclusive(not lock.is_locked())
             assert time.monotonic() - begin < 0.6 + SLACK
-            assert not lock.is_locked()
         proxy.accept()
 
     run(main)
@@ -238,7 +238,8 @@ def test_the_block_of_an_expired_lock_exits_without_waiting_for_the_server(
             async with Redisson(client, key=key, ex=0.5) as lock:
                 proxy.refuse()
                 proxy.cut()
-                await aeventually(lambda: not lock.is_locked())
+                with as_violation():
+                    await aeventually(lambda: not lock.is_locked())
                 begin = time.monotonic()
             assert time.monotonic() - begin < SLACK
             assert lock.remaining() == 0.0
@@ -269,7 +270,8 @@ def test_a_server_that_stops_replying_fails_each_waiter(
 
             async def entering() -> None:
                 async with Redisson(client, key=key) as lock:
-                    pytest.fail(f"entered with {lock}")
+                    assert_exclusive(lock is None)
+                    pytest.fail("entered without the lock")
 
             waiting = Redisson(client, key=key, retry_count=1000).acquire()
             tasks = [asyncio.create_task(waiting), asyncio.create_task(entering())]

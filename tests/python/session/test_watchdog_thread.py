@@ -14,6 +14,7 @@ FORKS = """
 import asyncio, os, sys, time
 import redis.asyncio
 from aioredlock_c import Redisson
+from support.exclusion import assert_exclusive
 
 async def main(port, key, forks):
     client = redis.asyncio.Redis(port=port)
@@ -22,7 +23,7 @@ async def main(port, key, forks):
             pid = os.fork()
             if pid == 0:
                 os._exit(lock.is_locked() or lock.remaining() > 0)
-            assert os.waitpid(pid, 0)[1] == 0
+            assert_exclusive(os.waitpid(pid, 0)[1] == 0, "a child holds its parent's lock")
             if number % 5 == 0:
                 await asyncio.sleep(0)
         time.sleep(4)
@@ -112,6 +113,7 @@ RAW_FORK = """
 import asyncio, ctypes, os, sys, time
 import redis.asyncio
 from aioredlock_c import Redisson
+from support.exclusion import assert_exclusive
 
 fork = ctypes.PyDLL(None).fork  # none of Python's hooks run
 
@@ -132,7 +134,7 @@ async def main(port, key):
     if pid == 0:
         code = 1
         try:
-            assert not lock.is_locked() and lock.remaining() == 0.0
+            assert_exclusive(not lock.is_locked() and lock.remaining() == 0.0)
             asyncio.tasks._leave_task(*running)
             asyncio._set_running_loop(None)
             asyncio.new_event_loop().run_until_complete(child(port, key))

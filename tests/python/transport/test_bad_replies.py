@@ -12,6 +12,7 @@ from api.test_bad_inputs import LEAST
 from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 from support.drawn import drawn
+from support.exclusion import assert_exclusive
 from support.scripted_server import CLOSE, GOOD, RESET, Asked, ScriptedServer
 from transport.test_server_errors import check_text, client_to
 
@@ -105,7 +106,10 @@ async def check_reply(server: ScriptedServer, bad: dict[str, Bad], key: str) -> 
         assert not isinstance(error, LockNotOwnedError)
         check_text(error, key)
     else:
-        pytest.fail(f"{verb} answered {answer!r:.100} gave {result!r}")
+        text = f"{verb} answered {answer!r:.100} gave {result!r}"
+        assert_exclusive(verb == "RELEASE" or not result, text)
+        pytest.fail(text)
+    assert_exclusive(verb == "RENEW" or not lock.is_locked())
     assert lock.is_locked() is (verb == "RENEW")
     del bad[key]
     await assert_lock_works(client, key + "-2")

@@ -20,6 +20,7 @@ from conftest import Run
 from redis.asyncio.retry import Retry
 from redis.backoff import ConstantBackoff, NoBackoff
 from support.clients import client_of, close_client, on_server, value_of
+from support.exclusion import assert_exclusive
 from support.programs import run_clean
 from support.proxied import SLACK
 from support.scripted_server import CLOSE, GOOD, RESET, Asked, Drip, Pause, ScriptedServer
@@ -416,7 +417,8 @@ async def check_hostile_reply(name: str, always: bool, key: str) -> None:
         lock = Redisson(client, key=f"{key}-{name}")
         begin = time.monotonic()
         try:
-            assert await lock.acquire() is True and not always
+            assert await lock.acquire() is True
+            assert_exclusive(not always, f"{name} was taken for a grant")
         except FAILURES as error:
             assert always, name
             check_text(error, lock.key)
