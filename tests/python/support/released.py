@@ -28,16 +28,13 @@ RELEASES = (
     "d0a662c",  # version 0.5
     "a0b2fe4",  # version 0.6
     "aa1dc73",  # version 0.7
+    "0a6efc1",  # version 0.8
 )
-# The lock types of the releases from which a rolling upgrade is tested by default.
-EXPORTS = {
-    "6e18bed": ("Lock", "Redisson", "Semaphore"),
-    "4da7380": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
-    "ac6de78": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
-    "d0a662c": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
-    "a0b2fe4": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
-    "aa1dc73": ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
-}
+# The lock types of the releases from which a rolling upgrade is tested by default: 0.2, and each one from 0.3 on.
+EXPORTS = {"6e18bed": ("Lock", "Redisson", "Semaphore")} | dict.fromkeys(
+    RELEASES[RELEASES.index("4da7380") :],
+    ("Lock", "Redisson", "Semaphore", "RLock", "MultiLock", "ReadWriteLock", "locked"),
+)
 
 
 def selected_releases() -> tuple[str, ...]:
