@@ -17,7 +17,8 @@ from aioredlock_c import Redisson
 from support.exclusion import assert_exclusive
 
 async def main(port, key, forks):
-    client = redis.asyncio.Redis(port=port)
+    # An address, because a fork does not wait for the thread that resolves a host name, and CPython would warn.
+    client = redis.asyncio.Redis(host="127.0.0.1", port=port)
     async with Redisson(client, key=key, ex=2) as lock:
         for number in range(forks):
             pid = os.fork()
