@@ -19,6 +19,7 @@ from support.clients import Client, free, held_by_another, make_client, value_of
 from support.exclusion import assert_owns
 from support.losing import LONG_LEASE, skip_time
 from support.programs import run_clean
+from support.seed import SEED
 from support.servers import Server
 from support.waiting import HANG_TIMEOUT, aeventually, eventually
 
@@ -444,7 +445,7 @@ else:
     sys.exit(any([os.wait()[1] for _ in range(4)]))
 
 kind, port, key = sys.argv[1], int(sys.argv[2]), f"{sys.argv[3]}-{seed}"
-dice = random.Random(seed)
+dice = random.Random(int(sys.argv[4]) + seed)
 client = redis.asyncio.Redis(host="127.0.0.1", port=port)
 kept = []  # until the interpreter itself ends
 
@@ -499,8 +500,9 @@ for _ in range(8):
 
 @pytest.mark.slow
 @pytest.mark.wall_clock
+@pytest.mark.seeded
 def test_loops_and_interpreters_that_end_at_random_points(
     any_server: Server, key: str, loop_kind: str
 ) -> None:
-    assert run_clean(RANDOM, loop_kind, any_server.port, key) == ""
+    assert run_clean(RANDOM, loop_kind, any_server.port, key, SEED) == ""
     eventually(lambda: not keys_left(any_server, key))

@@ -25,7 +25,7 @@ from support.scripted_server import GOOD, ScriptedServer
 
 import aioredlock_c
 
-pytestmark = pytest.mark.portable
+pytestmark = [pytest.mark.portable, pytest.mark.seeded]
 
 # Any, because the type checker would reject these calls too.
 Redisson: Any = aioredlock_c.Redisson

@@ -21,6 +21,7 @@ from support import pages, servers
 from support.clients import Client
 from support.programs import environment
 from support.proxied import proxy_before, via
+from support.seed import SEED
 from support.servers import Server, found_binaries, running_server
 from support.waiting import aeventually
 
@@ -244,7 +245,7 @@ async def collect_tokens(clients: list[Any], key: str, fault: Any, count: int) -
 
 async def misordered_under(server: Server, clock: Clock, key: str, fault: str) -> list[Sample]:
     """Return the samples that are out of order under this fault."""
-    rng = random.Random(fault)
+    rng = random.Random(SEED or fault)
     with proxy_before(server) as proxy:
 
         def inject() -> None:
@@ -277,6 +278,7 @@ def server_with_clock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tupl
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["cut", "flush", "cut and delete, clock moved"])
 @pytest.mark.mutual_exclusion
+@pytest.mark.seeded
 def test_a_later_holder_gets_a_higher_token(
     run: Run, server_with_clock: tuple[Server, Clock], key: str, fault: str
 ) -> None:

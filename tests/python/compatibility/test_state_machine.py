@@ -21,11 +21,11 @@ from lock_differences import Difference
 from lock_programs import ATTRIBUTES, SHORT_WAIT, STEPS, Side
 from redis.exceptions import LockError, LockNotOwnedError
 from support.exclusion import assert_exclusive
+from support.seed import SEED
 
 from aioredlock_c import LockLostError, LockNotAcquiredError
 
 PROGRAMS = int(os.environ.get("AIOREDLOCK_TEST_PROGRAMS", "50"))
-SEED = int(os.environ.get("AIOREDLOCK_TEST_SEED", "0"))
 
 BASES = {LockLostError: LockNotOwnedError, LockNotAcquiredError: LockError}
 ACQUIRING = {"acquire", "enter"}
@@ -228,6 +228,7 @@ class Machine(RuleBasedStateMachine):
 @pytest.mark.slow
 @pytest.mark.wall_clock  # the last attempt of a short wait has 250 ms for its reply
 @pytest.mark.filterwarnings("ignore:lock .* was garbage collected while it was held:ResourceWarning")
+@pytest.mark.seeded
 def test_random_programs(form):
     connections = [connect(form, 0), connect(form, 1)]
 

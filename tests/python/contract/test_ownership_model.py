@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 import pytest
 from support.exclusion import assert_exclusive
+from support.seed import SEED
 
 from aioredlock_c import LockLostError, LockNotAcquiredError
 from contract.actors import Actor, Block
@@ -22,7 +23,7 @@ from contract.subjects import CLASSES
 pytestmark = pytest.mark.portable
 
 PROGRAMS = int(os.environ.get("AIOREDLOCK_TEST_PROGRAMS", 4))
-FIRST_SEED = int(os.environ.get("AIOREDLOCK_TEST_SEED", 1))
+FIRST_SEED = SEED or 1
 STEPS = 60
 
 
@@ -206,6 +207,7 @@ class Model:
 @pytest.mark.slow
 @for_each([subject for subject in CLASSES if subject.export != "Redisson"])
 @pytest.mark.mutual_exclusion
+@pytest.mark.seeded
 async def test_random_programs(scene):
     for seed in range(FIRST_SEED, FIRST_SEED + PROGRAMS * (5 if scene.subject.export == "Lock" else 1)):
         model = Model(scene, seed)

@@ -16,10 +16,10 @@ class EnoughError(Exception):
 
 
 def drawn(strategy: SearchStrategy[T], count: int) -> list[T]:
-    """Return `count` distinct values, which are the same in each run."""
+    """Return `count` distinct values, which are the same in each run with the same seed."""
     found: dict[str, T] = {}
 
-    @settings(max_examples=4 * count, derandomize=True, phases=[Phase.generate], report_multiple_bugs=False)
+    @settings(max_examples=4 * count, phases=[Phase.generate], report_multiple_bugs=False)
     @given(strategy)
     def take(value: T) -> None:
         found.setdefault(repr(value), value)

@@ -139,12 +139,14 @@ async def check_replies(found: list[Bad], key: str) -> None:
 @pytest.mark.exact
 @pytest.mark.parametrize("verb", list(STRATEGIES))
 @pytest.mark.wall_clock
+@pytest.mark.seeded
 def test_bad_replies(key: str, verb: str) -> None:
     strategy, many = STRATEGIES[verb]
     asyncio.run(check_replies([Bad(verb, answer) for answer in drawn(strategy, many)], key))
 
 
 @pytest.mark.wall_clock
+@pytest.mark.seeded
 def test_an_error_reply_with_any_text(key: str) -> None:
     asyncio.run(check_replies([Bad("TRY", answer) for answer in drawn(ERROR, 40)], key))
 

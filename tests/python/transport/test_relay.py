@@ -18,6 +18,7 @@ import redis.exceptions
 from conftest import Run
 from support.clients import Client, on_server
 from support.losing import LONG_LEASE, skip_time, told
+from support.seed import SEED
 from support.servers import Server
 from support.waiting import HANG_TIMEOUT, aeventually
 
@@ -449,9 +450,10 @@ def test_each_key_has_one_command_in_flight(run: Run) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.mutual_exclusion
+@pytest.mark.seeded
 def test_mutual_exclusion_under_random_faults(run: Run, seed: int) -> None:
     """The faults are delays, lost replies, and commands that are executed twice or never."""
-    chance = random.Random(seed)
+    chance = random.Random(SEED + seed)
     holders: dict[int, int] = {}
 
     async def wild(execute: Execute, command: str, words: tuple[Any, ...]) -> Any:
