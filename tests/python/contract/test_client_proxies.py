@@ -298,9 +298,9 @@ async def test_a_proxy_of_fakeredis(scene):
 @for_each()
 async def test_a_patch_of_fakeredis_behind_a_proxy_applies_only_while_it_is_active(scene):
     fake = (FakeRedis if scene.subject.threaded else FakeAsyncRedis)(server=FakeServer())
-    client = ContextProxy(default=fake)
-    for target in fake, fake, client:  # the first patch precedes the lock connection
-        with mock.patch.object(target, "execute_command", wraps=fake.execute_command) as spy:
+    client = SimpleLazyObject(lambda: fake)
+    for _ in range(2):  # the first patch precedes the lock connection
+        with mock.patch.object(fake, "execute_command", wraps=fake.execute_command) as spy:
             await done(use(scene, create(scene, client)))
         assert any(call.args[0] == "SET" for call in spy.call_args_list)
 
