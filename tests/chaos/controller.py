@@ -97,6 +97,7 @@ class Run:
                 "plan": setup.plan,
                 "seed": setup.seed,
                 "route": self._server.route(proxy.ports),
+                "workers": setup.workers,
                 "tasks": setup.tasks,
                 "keys": setup.keys,
                 "register": self._register.path,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
 import random
 import time
 from collections.abc import Iterator
@@ -22,13 +23,16 @@ import aioredlock_c
 from chaos.claims import LEASE, PREFIX
 from chaos.clients import new_client
 from chaos.clock import now
+from chaos.plan import WORKERS
 from chaos.records import Log
 
 WAIT_TIMEOUT = 1.0  # seconds
 MAX_PAUSE = 1.0  # seconds between attempts; more load would delay the holders that checkers.py times
 CHECK_INTERVAL = 0.2  # seconds between two records of a holder
+# For every WORKERS processes. With more contention, a run could end before each version has held a MultiLock.
 EXCLUSIVE_KEYS = 16  # shared by Lock, RLock, MultiLock and `locked`
 READ_WRITE_LOCKS = 3
+
 SMALL_SEMAPHORES = 2
 ERRORS = RedisError, RedisClusterException
 
@@ -43,8 +47,10 @@ def create(subject: Subject, client: object, name: str, wait: float) -> object:
 class Attempt:
     """One `with` statement with random keys and duration. It writes the records that claims.py reads."""
 
-    def __init__(self, subject: Subject, client: object, rng: random.Random, log: Log, hold: str) -> None:
-        self._log, self._hold = log, hold
+    def __init__(
+        self, subject: Subject, client: object, rng: random.Random, log: Log, hold: str, workers: int
+    ) -> None:
+        self._log, self._hold, scale = log, hold, math.ceil(workers / WORKERS)
         self._seconds = rng.uniform(0.0, 0.1) if rng.random() < 0.95 else rng.uniform(0.3, 1.2 * LEASE)
         if subject.kind == "large_semaphore":
             name = "large"
@@ -52,9 +58,9 @@ class Attempt:
         elif subject.limit > 1:
             name = f"small{rng.randrange(SMALL_SEMAPHORES)}"
         elif subject.side:
-            name = f"rw{rng.randrange(READ_WRITE_LOCKS)}"
+            name = f"rw{rng.randrange(READ_WRITE_LOCKS * scale)}"
         else:
-            name, numbers = "key", rng.sample(range(EXCLUSIVE_KEYS), len(subject.suffixes))
+            name, numbers = "key", rng.sample(range(EXCLUSIVE_KEYS * scale), len(subject.suffixes))
             subject = replace(subject, suffixes=tuple(map(str, numbers)))
         self._subject, self._keys = subject, subject.names(PREFIX + name)
         wait = 0 if rng.random() < 0.1 else WAIT_TIMEOUT
@@ -97,7 +103,13 @@ class Attempt:
 
 
 async def use_family(
-    worker: str, seed: int, names: list[str], directory: Path, finishing: asyncio.Event, route: dict[str, Any]
+    worker: str,
+    seed: int,
+    names: list[str],
+    directory: Path,
+    finishing: asyncio.Event,
+    route: dict[str, Any],
+    workers: int,
 ) -> None:
     """Run a task or a thread for each named subject until `finishing` is set."""
     log = Log(directory / f"family-{worker}.log")
@@ -111,7 +123,7 @@ async def use_family(
             if finishing.is_set():
                 return
             client = sync_client if subject.threaded else async_client
-            attempt = Attempt(subject, client, rng, log, f"{worker}/{number}-{count}")
+            attempt = Attempt(subject, client, rng, log, f"{worker}/{number}-{count}", workers)
             if subject.threaded:
                 await asyncio.wrap_future(threads.submit(attempt.run))
             else:

@@ -44,6 +44,7 @@ class Settings:
     plan: str
     seed: int
     route: dict[str, Any]  # arguments of new_client()
+    workers: int
     tasks: int
     keys: int
     loop: str
@@ -113,7 +114,13 @@ class Worker:
             directory = Path(settings.log).parent
             jobs.append(
                 use_family(
-                    settings.name, settings.seed, settings.family, directory, self._finishing, settings.route
+                    settings.name,
+                    settings.seed,
+                    settings.family,
+                    directory,
+                    self._finishing,
+                    settings.route,
+                    settings.workers,
                 )
             )
         watching = asyncio.ensure_future(watch_loop(self._record_delay))
