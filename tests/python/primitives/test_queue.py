@@ -10,7 +10,7 @@ import pytest
 import redis
 from conftest import Run, keys_left
 from support.clients import Client, client_of, value_of
-from support.exclusion import assert_owns, assert_waits
+from support.exclusion import as_violation, assert_owns, assert_waits
 from support.servers import Server
 from support.waiting import aeventually, iterations
 
@@ -95,7 +95,8 @@ def test_waiters_are_served_whatever_the_server_loses(run: Run, server: Server, 
             task = await queue_up(second, waiter)
             assert FAULTS[lost](server.admin(), holder.name)
             if lost == "keys":
-                await aeventually(lambda: not holder.is_locked(), 1)
+                with as_violation():
+                    await aeventually(lambda: not holder.is_locked(), 1)
                 with pytest.raises(LockLostError):
                     await holder.release()
             else:

@@ -13,7 +13,7 @@ import pytest
 import redis as redis_py
 from conftest import Run
 from support.clients import Client, client_of, connections, on_server, value_of
-from support.exclusion import assert_owns
+from support.exclusion import as_violation, assert_all_own, assert_owns
 from support.looped import verb_of
 from support.monitor import Monitor
 from support.servers import Server
@@ -97,7 +97,8 @@ def test_any_change_of_the_key_is_detected_by_the_next_renewal(
             assert lock is not None
             fault(admin, on_server(name))
             broken = time.monotonic()
-            await aeventually(lambda: not lock.is_locked())
+            with as_violation():
+                await aeventually(lambda: not lock.is_locked())
             assert time.monotonic() - broken < 0.6 * ex  # by the next renewal, well before the lease ends
             assert lock.remaining() == 0.0
             await aeventually(lambda: any(name in record.getMessage() for record in caplog.records))
@@ -169,9 +170,8 @@ def test_many_leases_are_kept_over_one_connection(run: Run, any_server: Server, 
         enough = stats(redis)["renewals"] + 5 * len(locks)  # five more each take longer than a lease
         await aeventually(lambda: stats(redis)["renewals"] >= enough, timeout=30, what="renewals")
         for batch in batches:
-            assert all(lock.is_locked() for lock in batch)
             values = await redis.mget([on_server(lock.key) for lock in batch])
-            assert values == [lock.uuid().encode() for lock in batch]
+            assert_all_own(batch, [value and value.decode() for value in values])
         # Ours, the client's own for MGET, and on a busy machine that of the watchdog thread.
         assert len(any_server.new_connections()) <= before + 3
         assert len(asyncio.all_tasks()) <= tasks

@@ -107,7 +107,8 @@ def test_a_hand_off_needs_no_round_trip(run: Run, any_server: Server, key: str) 
         await iterations(2)
         assert_exclusive(not first.is_locked())
         assert task.done() and second.is_locked()
-        assert first.uuid() == second.uuid() == value_of(any_server, key)
+        assert_owns(second, value_of(any_server, key))
+        assert first.uuid() == second.uuid()
         await second.release()
 
     with Monitor(any_server) as monitor:
@@ -196,8 +197,7 @@ def test_no_key_outlives_its_holders_ex(
                 entered.append(lock)
                 holding.append(ex)
                 await asyncio.sleep(0.5 * ex)  # it is renewed once
-                assert lock.is_locked()
-                assert await redis.get(on_server(key)) == lock.uuid().encode()
+                assert_owns(lock, value_of(any_server, key))
                 assert holding.pop() == ex
 
         async def watch() -> int:
