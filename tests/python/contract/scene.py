@@ -65,7 +65,7 @@ class Scene:
             self._spare_permits = [await semaphore.acquire(TIMEOUT) for _ in range(self.subject.limit - 1)]
             if self.subject.kind == "large_semaphore":
                 # Until a guessed permit is reported, the board offers it, and the next caller queues for it.
-                await until(lambda: self._count_claims() >= len(self._spare_permits))
+                await until(lambda: self.count_claims() >= len(self._spare_permits))
             self._spare_keys = self.keys()
             assert len(self._spare_keys) == self.subject.limit - 1
         return self
@@ -148,7 +148,7 @@ class Scene:
         )
         return harmless and admin.pttl(key) != -1
 
-    def _count_claims(self):
+    def count_claims(self):
         return sum(
             server.admin().zcount(board, 1, "+inf")
             for server in self.servers

@@ -9,7 +9,7 @@ import pytest
 import redis
 from support.waiting import iterations
 
-from aioredlock_c import Relay, aclose
+from aioredlock_c import LockNotAcquiredError, Relay, aclose
 from aioredlock_c._primitives.read_write.reader_set import ReaderSet
 from aioredlock_c._primitives.semaphore.broker import Broker
 from aioredlock_c._primitives.semaphore.claims import Claims
@@ -108,6 +108,8 @@ def test_a_callback_of_the_broker_while_a_caller_waits_without_limit(store, subj
 
     async def check(scene):
         rival = await scene.rival().entered()
+        # Until the board knows the rival's permit, a waiter queues for that key, and gets it without an offer.
+        await until(lambda: scene.count_claims() == subject.limit)
         waiter = scene.holder()
         await scene.queued(waiter)
         with failing(owner, name, InjectedError):
@@ -171,7 +173,7 @@ async def test_the_task_that_connects(scenes, owner, error):
     """As with a silent server, a short wait may last until the first attempt to connect has timed out."""
     with failing(owner, "connect", error) as raised:
         blocks = [block for scene in scenes for block in scene.crowd(CALLERS, blocking_timeout=0.05)]
-        assert await errors_of(blocks) <= {InjectedError, redis.ConnectionError}
+        assert await errors_of(blocks) <= {InjectedError, redis.ConnectionError, LockNotAcquiredError}
         await assert_rests(raised, sessions=len(scenes))
     await concurrently(Scene.lock_once, scenes)
 
@@ -192,7 +194,7 @@ async def test_the_function_of_a_relay(scene, error, monkeypatch):
 
     scene.client = Relay(execute)
     errors = await errors_of(scene.crowd(CALLERS, blocking_timeout=0.05))
-    assert errors <= {InjectedError, RuntimeError, redis.ConnectionError, redis.TimeoutError}
+    assert errors <= {InjectedError, RuntimeError, redis.ConnectionError, LockNotAcquiredError}
     await assert_rests(raised)
     is_failing = False
     await scene.lock_once()
