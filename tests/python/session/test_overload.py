@@ -12,9 +12,9 @@ from support.exclusion import assert_exclusive
 from support.proxied import connect_locks, proxy_before, via
 from support.proxy import Proxy
 from support.scripted_server import GOOD, Pause, ScriptedServer
-from support.waiting import aeventually, iterations
+from support.waiting import aeventually, iterations, other_tasks_ended
 
-from aioredlock_c import Lock, Redisson, Relay, stats, sync, watch_locks
+from aioredlock_c import Lock, Redisson, Relay, aclose, stats, sync, watch_locks
 
 
 class SlowLink(Proxy):
@@ -125,6 +125,9 @@ def test_failed_acquires_cause_no_retry_storm(run, own_server):
         limited = False
         async with Lock(relay, "burst-149", blocking=False):  # its old token still waits for the budget
             pass
+        # On a busy machine, the other releases would outlast the loop, and cause a warning in a later test.
+        await aclose(relay)
+        await other_tasks_ended()
 
     run(main, own_server)
 
