@@ -183,8 +183,10 @@ void judge_call_ended(struct sim *sim, const struct task *task, enum arl_cause c
     if (!process_runs_current(process) || task->stage == STAGE_ENDED || cause == ARL_LOST)
         return;
     bool last_user = !task_shares_key(sim, task);
-    if (task->stage == STAGE_WAITING) {
+    /* A granted task counts too: if its lease ended before it ran, the engine has made it a waiter again. */
+    if (task_is_acquiring(task))
         process->output.keys[task->key].waiter_left_at = process_now(process);
+    if (task->stage == STAGE_WAITING) {
         token = process->output.keys[task->key].token;
         if (!last_user || ledger_token(&sim->ledger, token)->granted)
             return;
