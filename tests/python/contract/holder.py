@@ -5,6 +5,8 @@ import concurrent.futures
 import os
 import threading
 
+from aioredlock_c import sync
+
 TIMEOUT = float(os.environ.get("AIOREDLOCK_TEST_TIMEOUT", 60))  # seconds until a missing event is a failure
 
 
@@ -54,7 +56,7 @@ class Holder:
     """
 
     def __init__(self, subject, lock):
-        self.handle = None
+        self.handle = self._lease = None
         self._loop = asyncio.get_running_loop()
         self._entered = self._loop.create_future()
         if subject.threaded:
@@ -66,17 +68,23 @@ class Holder:
 
     def _stay_in_thread(self, handle):
         self.handle = handle
+        # A sync.Lock is thread-local, so it would tell every other thread that it is not held.
+        self._lease = handle._arl_hold if isinstance(handle, sync.Lock) else handle
         self._loop.call_soon_threadsafe(self._entered.set_result, None)
         self.may_leave.wait()
 
     async def _stay_in_task(self, handle):
-        self.handle = handle
+        self.handle = self._lease = handle
         self._entered.set_result(None)
         await self.may_leave.wait()
 
     @property
     def has_entered(self):
         return self._entered.done()
+
+    def trusts_lease(self):
+        """Tell whether the holder considers its lease valid. A decorated function cannot ask, so it gives False."""
+        return self._lease is not None and self._lease.remaining() > 0
 
     async def entered(self):
         """Return self once the block runs, or raise what the acquire has raised."""

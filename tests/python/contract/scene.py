@@ -183,10 +183,7 @@ class Scene:
         """Check that exactly these keys exist. To consider the lease valid without one of them is a violation."""
         found = self.keys()
         is_intact = set(keys) <= set(found)
-        assert_exclusive(
-            is_intact or self.subject.is_decorator or not holder.handle.is_locked(),
-            f"{self.subject} is held with only {found}",
-        )
+        assert_exclusive(is_intact or not holder.trusts_lease(), f"{self.subject} is held with only {found}")
         assert found == keys
 
     async def assert_clean(self):

@@ -133,7 +133,7 @@ async def assert_replaced_at_the_limit(scene):
     holder = await scene.holder(lease=SHORT_LEASE, at_most=SHORT_LIMIT, on_lost=losses).entered()
     entered_at = time.monotonic()
     rival = await scene.rival().entered()
-    assert_exclusive(scene.subject.is_decorator or not holder.handle.is_locked())
+    assert_exclusive(not holder.trusts_lease())
     assert started_at + SHORT_LIMIT <= time.monotonic() < entered_at + SHORT_LIMIT + 1
     await losses.assert_one_at_the_limit()
     await scene.leave_after_loss(holder)

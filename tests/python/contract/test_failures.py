@@ -40,7 +40,7 @@ async def test_loss_of_any_key_is_reported_once(scene):
         with as_violation():
             await until(lambda: len(losses) > index, lambda: f"the loss of {keys[index]} was not reported")
         handle, error = losses[index]
-        assert_exclusive(not handle.is_locked() and handle.remaining() == 0)
+        assert_exclusive(not handle.is_locked() and handle.remaining() == 0 and not holder.trusts_lease())
         assert scene.subject.is_decorator or handle is holder.handle
         assert error.reason == "deleted" and scene.name in str(error)
         with pytest.raises(LockLostError) as raised:
@@ -129,7 +129,7 @@ async def test_holder_loses_the_lock_in_an_outage_beyond_its_lease(scene):
         ).entered()
         take_down(proxy)
         rival = await scene.rival().entered()
-        assert_exclusive(holder.handle is None or not holder.handle.is_locked())
+        assert_exclusive(not holder.trusts_lease())
         await until(lambda: errors)
         proxy.is_down = False
         await scene.leave_after_loss(holder)

@@ -169,9 +169,10 @@ def test_many_leases_are_kept_over_one_connection(run: Run, any_server: Server, 
         tasks = len(asyncio.all_tasks())
         enough = stats(redis)["renewals"] + 5 * len(locks)  # five more each take longer than a lease
         await aeventually(lambda: stats(redis)["renewals"] >= enough, timeout=30, what="renewals")
+        values = []
         for batch in batches:
-            values = await redis.mget([on_server(lock.key) for lock in batch])
-            assert_all_own(batch, [value and value.decode() for value in values])
+            values += await redis.mget([on_server(lock.key) for lock in batch])
+        assert_all_own(locks, [value and value.decode() for value in values])
         # Ours, the client's own for MGET, and on a busy machine that of the watchdog thread.
         assert len(any_server.new_connections()) <= before + 3
         assert len(asyncio.all_tasks()) <= tasks
