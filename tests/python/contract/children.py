@@ -67,7 +67,7 @@ async def hold(port, locks, lease, at_most=None):
         return await Holder(subject, lock).entered(), reasons
 
     async def leave(holder, reasons):
-        held = holder.handle is not None and holder.handle.is_locked()
+        held = holder.trusts_lease()
         while not reasons:
             await asyncio.sleep(0.01)
         try:
