@@ -48,13 +48,17 @@ class Setup:
     versions: tuple[Version, ...] = (CURRENT,)
 
     def version_of(self, worker: int) -> Version:
-        """Assign the versions to pairs of workers, so that each version runs on asyncio and on uvloop."""
-        return self.versions[worker // 2 % len(self.versions)]
+        """Give the first version two workers, one on asyncio and one on uvloop. The others get one each."""
+        return self.versions[max(worker - 1, 0) % len(self.versions)]
 
 
 def workers_for(versions: tuple[Version, ...]) -> int:
-    """Return the number of processes, which includes a pair for each version."""
-    return max(WORKERS, 2 * len(versions))
+    """Return the number of processes that `Setup.version_of` needs.
+
+    One process runs all proxies. With a pair of workers for each version, it gets too little of two cores to keep up
+    with the reconnects of cluster clients, and a short outage then lasts until the end of the run.
+    """
+    return max(WORKERS, len(versions) + 1)
 
 
 def subjects_of(version: Version) -> list[Subject]:

@@ -32,7 +32,6 @@ CHECK_INTERVAL = 0.2  # seconds between two records of a holder
 # For every WORKERS processes. With more contention, a run could end before each version has held a MultiLock.
 EXCLUSIVE_KEYS = 16  # shared by Lock, RLock, MultiLock and `locked`
 READ_WRITE_LOCKS = 3
-
 SMALL_SEMAPHORES = 2
 ERRORS = RedisError, RedisClusterException
 

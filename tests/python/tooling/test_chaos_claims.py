@@ -77,10 +77,11 @@ def test_a_release_must_hold_the_subjects_that_it_has():
     assert len(check_coverage(claims(("lock", "a", 1, {"valid": 2})), subjects)) == len(subjects) - 1
 
 
-def test_each_version_runs_on_both_event_loops():
+def test_each_release_runs_beside_the_checkout_on_both_event_loops():
     setup = Setup(1, "safe", 1.0, "redis", versions=(CURRENT, *map(Version, EXPORTS)))
     workers = range(workers_for(setup.versions))
-    assert len({(setup.version_of(worker), worker % 2) for worker in workers}) == 2 * len(setup.versions)
+    assert set(map(setup.version_of, workers)) == set(setup.versions)
+    assert {worker % 2 for worker in workers if setup.version_of(worker) == CURRENT} == {0, 1}
 
 
 def test_a_release_outside_the_history_is_skipped(capsys):
