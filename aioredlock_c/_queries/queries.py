@@ -11,9 +11,9 @@ from .._clients.kinds import is_cluster
 from .._clients.redis_py import caches_replies
 from .._clients.types import Client
 from .._keys import fence_key
-from .._transport.cluster import address_of
 from .._transport.detect import effective_client, may_rewrite_keys, pinned
 from .._transport.relay import Relay
+from .._transport.slot_map import address_of
 from .limiter import task_limiter, thread_limiter
 from .request import Argument, CommandRequest, ScriptRequest, VerbatimRequest, encode_binary
 from .request import Script as Script

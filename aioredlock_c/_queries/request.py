@@ -14,6 +14,7 @@ from urllib.parse import unquote_to_bytes
 from .._clients.addresses import Address
 from .._clients.blocking import awaited
 from .._clients.cluster import routable
+from .._clients.cluster_calls import call_node
 from .._clients.errors import NO_REPLY, explain_denial, failed_to_connect, is_outage, names_of
 from .._clients.kinds import is_blocking, is_cluster
 from .._clients.overrides import verbatim_executor
@@ -67,9 +68,11 @@ class CommandRequest(Generic[T]):
         for limit in first_limit, RETRY_TIMEOUT:
             try:
                 async with timeout(limit):
-                    if is_blocking(self.client):
-                        return self._parse(await in_thread(self._execute_sync, lambda reply: None))
-                    return self._parse(await self._execute())
+                    if not is_blocking(self.client):
+                        return self._parse(await self._execute())
+                    if self.node is not None:
+                        return self._parse(await call_node(self.client, self.node, self._execute_sync))
+                    return self._parse(await in_thread(self._execute_sync, lambda reply: None))
             except Exception as error:
                 failures.append(error)
             if not is_outage(failures[-1]):

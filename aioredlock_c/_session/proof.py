@@ -57,7 +57,7 @@ class Proof:
         route, context = self._route, self._context
         if context is None:
             return
-        key = scratch_key(route.probe(name)[0], secrets.randbits(64), route.is_cluster)
+        key = scratch_key(route.sample_key(name), secrets.randbits(64), route.is_cluster)
         written = await self._set_as_client(context, link, key, "PX", str(round(PROOF_KEY_TTL * 1000)))
         (deleted,) = await pipeline(link, [("DEL", key)], route.reply_timeout)
         if isinstance(deleted, Exception):

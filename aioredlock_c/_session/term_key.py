@@ -79,7 +79,7 @@ async def first_served_key(errors_of: ErrorsOf, key_of: Callable[[int], bytes]) 
 
 async def _choose_on_cluster(link: Link, route: Route, name: str) -> bytes:
     key = await first_served_key(partial(_errors_of, link, route), cluster_term_key)
-    return key or tagged_term_key(route.probe(name)[0])
+    return key or tagged_term_key(route.sample_key(name))
 
 
 async def _errors_of(link: Link, route: Route, keys: list[bytes]) -> list[str]:

@@ -18,7 +18,7 @@ from .._log import log
 from .._transport.base import Route
 from .._transport.resp import ErrorReply, Link, pipeline, split
 from .connector import Connector
-from .rescue import Lookup
+from .destination import Lookup
 from .term_key import term_command
 
 REPLY_TIMEOUT = 1.0  # seconds for a reply; also the delay before a concurrent connection attempt
@@ -76,6 +76,13 @@ async def renew_while_blocked(session: CoreSession) -> None:
         return
 
     async def connect() -> Link:
+        lookup = Lookup(session, by_loop=False)
+        link = await route.connect(lookup.answer, **route.cached_credentials)
+        with contextlib.ExitStack() as unless_current:
+            unless_current.callback(link.transport.abort)
+            if not await lookup.name_has_moved(link):
+                unless_current.pop_all()
+                return link
         return await route.connect(Lookup(session, by_loop=False).answer, **route.cached_credentials)
 
     connector = Connector(route, connect, lambda: REPLY_TIMEOUT)

@@ -28,7 +28,7 @@ from aioredlock_c._keys import SAMPLE_CHANNELS
 from aioredlock_c._primitives.read_write import holds as read_write_holds
 from aioredlock_c._session.probe import can_queue
 from aioredlock_c._transport.base import Route
-from aioredlock_c._transport.cluster import Node
+from aioredlock_c._transport.cluster import NodeRoute
 from aioredlock_c._transport.resp import Link
 
 VARIANTS = {
@@ -78,10 +78,10 @@ def channels_on_first_shard(cluster, monkeypatch):
     """Make certain what otherwise happens by chance: a probe with a lock of the first shard succeeds."""
     slots, numbers = cluster.slots(cluster.primaries[0]), itertools.count(2, 2)
 
-    def choose(node):
+    def choose(route):
         return next(number for number in numbers if key_slot(b"arl:%016x" % number) in slots)
 
-    monkeypatch.setattr(Node, "choose_channel", choose)
+    monkeypatch.setattr(NodeRoute, "choose_channel", choose)
 
 
 @contextlib.asynccontextmanager

@@ -1,0 +1,67 @@
+"""Limit the unanswered calls of a cluster client.
+
+Our timeouts do not end the thread of a synchronous call. Without a `socket_timeout`, repeated calls would pile up for
+as long as a node is unresponsive. Such a call may also never return, so no limit may depend on that alone to end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Hashable, Iterator
+
+from .._compat.threads import in_thread
+from .._core import _fork_generation
+from .._state import PerPool
+from .addresses import Address
+
+MAX_ABANDONED_CALLS = 8  # for each node; more than one, because single connections of its pool may be dead
+
+
+class ClientUnavailableError(Exception):
+    """The client is closed, or the same call has not returned yet."""
+
+
+class _ClientCall:
+    has_returned = False
+
+
+_pending_calls: PerPool[dict[Hashable, _ClientCall]] = PerPool()
+_abandoned_calls: PerPool[dict[Address, list[_ClientCall]]] = PerPool()
+
+
+@contextlib.contextmanager
+def only_call(client: object, subject: Hashable) -> Iterator[None]:
+    """Mark a call as pending during the block. Raises ClientUnavailableError if one about `subject` already is."""
+    pending, key = _pending_calls.setdefault(client, {}), (_fork_generation(), subject)
+    if pending.setdefault(key, call := _ClientCall()) is not call:
+        raise ClientUnavailableError
+    try:
+        yield
+    finally:
+        del pending[key]
+
+
+async def call_node(client: object, node: Address, send: Callable[[], object]) -> object:
+    """Send a command on a thread. Raises asyncio's TimeoutError at once if too many earlier ones still hang."""
+    abandoned, call = _abandoned_calls.setdefault(client, {}).setdefault(node, []), _ClientCall()
+    abandoned[:] = [each for each in abandoned if not each.has_returned]
+    if len(abandoned) >= MAX_ABANDONED_CALLS:
+        raise asyncio.TimeoutError
+
+    def run() -> object:
+        try:
+            return send()
+        finally:
+            call.has_returned = True
+
+    try:
+        return await in_thread(run, lambda reply: None)
+    except asyncio.CancelledError:
+        abandoned.append(call)
+        raise
+
+
+def forget_abandoned_calls(client: object, node: Address) -> None:
+    """Lift the limit of `call_node`, because the node has replied on a new connection."""
+    (_abandoned_calls.get(client) or {}).pop(node, None)
