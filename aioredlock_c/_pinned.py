@@ -10,16 +10,17 @@ T = TypeVar("T")
 class PinnedClient:
     """The pool and the methods that an object showed to its caller. The package needs nothing else of a client.
 
-    The methods are the object's own, so a wrapper that rewrites keys or traces commands is not bypassed.
+    The methods come from `sender`, which is the object itself or a client that sends the same commands. So a wrapper
+    that rewrites keys or traces commands is not bypassed.
     """
 
     __slots__ = ("_execute_command", "connection_pool", "evalsha", "execute_command", "given")
 
-    def __init__(self, client: object, pool: object) -> None:
+    def __init__(self, client: object, pool: object, sender: object) -> None:
         self.given, self.connection_pool = client, pool
-        self.evalsha: object = getattr(client, "evalsha", None)
-        self.execute_command: object = getattr(client, "execute_command", None)
-        self._execute_command: object = getattr(client, "_execute_command", None)
+        self.evalsha: object = getattr(sender, "evalsha", None)
+        self.execute_command: object = getattr(sender, "execute_command", None)
+        self._execute_command: object = getattr(sender, "_execute_command", None)
 
 
 def unpinned(client: T) -> T:

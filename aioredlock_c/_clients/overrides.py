@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable
 from types import FunctionType, MethodType
 
+from .._compat.cpython import raised_by_signal_handler
 from .._compat.tracing import package_of, without_tracing
 from .._pinned import class_of
 from .._state import PerPool
@@ -54,6 +55,21 @@ def owner_of_commands(client: object) -> object:
     """Return the client or the wrapper to which a proxy forwards all commands, or None if there is no such object."""
     owners = (getattr(getattr(client, name, None), "__self__", None) for name in COMMAND_METHODS)
     return next((each for each in owners if each is not None and forwards_commands(client, each)), None)
+
+
+def equivalent_target(proxy: object, pool: object) -> object:
+    """Return the client behind a proxy that derives from a client class, or the proxy if their commands may differ.
+
+    Such a proxy inherits its methods, which would look up the pool again on whichever thread calls them.
+    """
+    try:
+        target: object = proxy.__getattr__("execute_command").__self__  # type: ignore[attr-defined]
+    except Exception as error:  # it forwards only some names
+        if raised_by_signal_handler(error):
+            raise
+        return proxy
+    differs = pool_or_client(target) is not pool or overrides_commands(proxy) or overrides_commands(target)
+    return proxy if differs else target
 
 
 def record_rewrite(client: Client) -> None:

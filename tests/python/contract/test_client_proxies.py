@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 from types import SimpleNamespace
 from unittest import mock
 
@@ -15,7 +16,7 @@ from django.utils.functional import SimpleLazyObject
 from fakeredis import FakeAsyncRedis, FakeRedis, FakeServer
 from flask import Flask
 from flask_redis import FlaskRedis
-from support.client_proxies import ContextProxy, Prefixing, ThreadProxy
+from support.client_proxies import ContextProxy, Prefixing, ThreadProxy, derived_proxy
 from support.exclusion import assert_exclusive
 from support.forms import done
 from support.servers import HOST
@@ -95,6 +96,86 @@ async def test_a_proxy_whose_default_is_another_database(scene):
 @for_each(THREADS)
 async def test_a_proxy_that_finds_its_client_by_the_thread(scene):
     await assert_takes_turns(scene, ThreadProxy())
+
+
+@for_each()
+@pytest.mark.slow
+async def test_a_derived_proxy_that_raises_outside_its_context(scene):
+    await assert_takes_turns(scene, derived_proxy(type(scene.client)))
+
+
+@for_each()
+async def test_a_derived_proxy_whose_default_is_another_database(scene):
+    await assert_takes_turns(scene, derived_proxy(type(scene.client), default=scene.new_client(db=OTHER_DB)))
+
+
+@for_each(CLASSES)
+async def test_an_acquisition_keeps_the_pool_to_which_a_derived_proxy_led(scene):
+    """After the proxy has moved on, the name in the other database is another lock."""
+    proxy, elsewhere = derived_proxy(type(scene.client)), scene.new_client(db=OTHER_DB)
+    proxy.lead_to(scene.client)
+    lock = create(scene, proxy)
+    handle = await done(lock.acquire())
+    proxy.lead_to(elsewhere)
+    assert not await done(lock.locked())
+    assert await done(use(scene, create(scene, proxy), lambda _: stats(elsewhere)["held_now"])) == 1
+    proxy.lead_to(None)
+    assert scene.subject.kind in ("read", "multi") or await done((lock if handle is True else handle).fence())
+    await done(lock.release())
+
+
+@for_each(LOCKS)
+async def test_a_derived_proxy_applies_its_own_prefix_and_not_that_of_its_client(scene):
+    plain = type(scene.client)
+
+    class Shop(plain):
+        def evalsha(self, digest, count, key, *arguments):
+            return super().evalsha(digest, count, f"shop:{key}", *arguments)
+
+    shop = Shop(connection_pool=scene.client.connection_pool)
+    for proxy, prefix in (derived_proxy(Shop, scene.client), "shop:"), (derived_proxy(plain, shop), ""):
+        assert await done(use(scene, create(scene, proxy), lambda _: scene.keys())) == [prefix + scene.name]
+
+
+@for_each(LOCKS)
+async def test_a_derived_proxy_that_forwards_no_methods(scene):
+    proxy = derived_proxy(type(scene.client), default=SimpleNamespace(**vars(scene.client)))
+    assert await done(use(scene, create(scene, proxy), lambda _: scene.keys()))
+
+
+@for_each(LOCKS)
+async def test_a_later_patch_of_a_derived_proxy_applies_on_fakeredis(scene):
+    fake = (FakeRedis if scene.subject.threaded else FakeAsyncRedis)(server=FakeServer())
+    proxy = derived_proxy(type(scene.client), default=fake)
+    await done(use(scene, create(scene, proxy)))
+    with mock.patch.object(proxy, "execute_command", wraps=proxy.execute_command) as spy:
+        await done(use(scene, create(scene, proxy)))
+    assert any(call.args[0] == "SET" for call in spy.call_args_list)
+
+
+@for_each(LOCKS)
+async def test_a_subclass_with_its_own_pool_and_another_use_for_getattr_is_no_proxy(scene):
+    """Behind a proxy, `fence()` would miss a patch that is made after the acquisition."""
+
+    class WithSettings(type(scene.client)):
+        def __getattr__(self, name):
+            return getattr(SimpleNamespace(region="north"), name)
+
+    client = WithSettings(connection_pool=scene.client.connection_pool)
+    lock = create(scene, client)
+    assert await done(lock.acquire())
+    with mock.patch.object(client, "evalsha", side_effect=KeyError), pytest.raises(KeyError):
+        await done(lock.fence())
+    await done(lock.release())
+
+
+@for_each(LOCKS)
+async def test_a_derived_proxy_falls_back_to_its_commands_if_the_connections_are_unknown(scene):
+    pool = scene.client.connection_pool
+    pool.connection_class = functools.partial(pool.connection_class)
+    proxy = derived_proxy(type(scene.client), default=scene.client)
+    assert await done(use(scene, create(scene, proxy), lambda _: scene.keys()))
+    assert stats(proxy)["released"] == 1
 
 
 class Tracing:

@@ -9,7 +9,7 @@ _OUTSIDE = "the proxy is used outside a request"
 class ContextProxy:
     """Finds its client in a context variable, like Flask's `LocalProxy`. Without one, it uses `default` or raises."""
 
-    def __init__(self, default=None):
+    def __init__(self, default: object = None) -> None:
         self._client = contextvars.ContextVar("client", default=default)
 
     def lead_to(self, client):
@@ -20,6 +20,16 @@ class ContextProxy:
         if (client := self._client.get()) is None:
             raise RuntimeError(_OUTSIDE)
         return getattr(client, name)
+
+
+def derived_proxy(client_class, default=None):
+    """Create a `ContextProxy` that derives from a client class, so it inherits the methods and forwards only data."""
+
+    class DerivedProxy(ContextProxy, client_class):
+        def __del__(self):
+            """Leave the client behind the proxy open."""
+
+    return DerivedProxy(default)
 
 
 class ThreadProxy:
