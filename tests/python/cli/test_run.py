@@ -8,11 +8,11 @@ import sys
 import psutil
 import pytest
 import running
-from running import WAITS, is_running, linux_only, wait_until
+from running import RUN, WAITS, is_running, linux_only, wait_until
 from support.clusters import call
 from support.servers import HOST, running_server
 
-from aioredlock_c import sync
+from aioredlock_c import Redisson, sync
 
 runs = running.runs
 slow = pytest.mark.slow
@@ -38,6 +38,16 @@ def test_the_command_holds_the_lock_and_gets_its_key_and_fencing_token(runs):
     run.proceed()
     assert run.result() == (3, f"{runs.key} {runs.admin.get(f'{runs.key}:arl-fence')}\n", "")
     assert not runs.is_held()
+
+
+@slow
+@pytest.mark.parametrize(("prefix", "status"), [("redisson:", 75), ("", 0)])
+def test_only_the_full_key_excludes_a_redisson(runs, run, any_server, prefix, status):
+    async def main(redis):
+        async with Redisson(redis, key=runs.key, ex=60, required=True):
+            assert runs.spawn([*RUN, prefix + runs.key, "--wait", "0", "--", "true"]).result()[0] == status
+
+    run(main, any_server)
 
 
 def who(runs):
