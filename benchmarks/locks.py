@@ -20,7 +20,8 @@ async def opened(
     """Yield a function that creates locks of `kind`. Their client already has `warm` open connections.
 
     The kinds are "ours" (a renewed Lock), "our timed Lock", "our Redisson", "redis-py" (its asyncio Lock),
-    "aioredlock-py", and "python-redis-lock", which blocks the loop and so suits only a process with one task.
+    "ours behind a proxy", "aioredlock-py", and "python-redis-lock", which blocks the loop and so suits only a process
+    with one task.
     `arguments` are options of "ours". With `replicas`, the client's locks are protected.
     """
     from redis.asyncio import Redis
@@ -60,6 +61,10 @@ def _maker(kind: str, client: Any, url: str, arguments: dict[str, Any]) -> Make:
         from aioredlock_c import Lock
 
         return lambda key: Lock(client, f"redisson:{key}", **arguments)
+    if kind == "ours behind a proxy":
+        from support.client_proxies import ContextProxy
+
+        return _maker("ours", ContextProxy(client), url, arguments)
     if kind == "our Redisson":
         from aioredlock_c import Redisson
 

@@ -2,6 +2,7 @@
 
 ORDER = (
     "tasks",
+    "proxy",
     "sync",
     "threads",
     "cold",
