@@ -107,6 +107,20 @@ def call_all(server: Server, commands: list[tuple[Any, ...]]) -> list[Any]:
         server.admin().connection_pool.release(connection)
 
 
+def call_concurrently(server: Server, commands: list[tuple[Any, ...]], pipelines: int) -> None:
+    """Spread commands that block over several connections, and wait for all replies."""
+    pool = server.admin().connection_pool
+    connections: list[Any] = [pool.get_connection() for _ in commands[:pipelines]]
+    try:
+        for index, connection in enumerate(connections):
+            connection.send_packed_command(connection.pack_commands(commands[index::pipelines]))
+        for index in range(len(commands)):
+            connections[index % pipelines].read_response()
+    finally:
+        for connection in connections:
+            pool.release(connection)
+
+
 def assign_slots(primaries: list[Server]) -> None:
     """Divide the slots evenly among new cluster nodes."""
     count = len(primaries)
