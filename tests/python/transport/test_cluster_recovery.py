@@ -1,0 +1,370 @@
+"""A client that serves only locks follows the changes of its cluster. Tests have an asyncio and a threaded client."""
+
+import asyncio
+import contextlib
+import functools
+import itertools
+import signal
+import sys
+import threading
+import time
+
+import pytest
+import redis
+import redis.asyncio
+from redis.crc import key_slot
+from support.client_kinds import close
+from support.clusters import OPTIONS, call, running_cluster
+from support.servers import HOST, running_server
+from support.waiting import HANG_TIMEOUT, aeventually, eventually
+
+from aioredlock_c import Lock, aclose, protect_locks, stats, sync
+from aioredlock_c._primitives.semaphore import board
+from aioredlock_c._queries import request
+
+pytestmark = pytest.mark.slow
+
+FIRST, SECOND = "{b}", "{c}"  # hash tags from the middle of the first two shards
+SLOT = key_slot(SECOND.encode())
+
+
+class Site:
+    """A cluster and its clients."""
+
+    def __init__(self, cluster, stack):
+        self.cluster, self._stack, self.clients = cluster, stack, []
+        self.first, self.second, self.third = cluster.primaries
+        self.forbids_channels = False
+
+    async def connect(self, **options):
+        self.clients = [
+            each.RedisCluster(HOST, self.first.port, **options) for each in (redis.asyncio, redis)
+        ]
+        await self.clients[0].initialize()
+
+    def locks(self, tag, **options):
+        options = {"blocking_timeout": HANG_TIMEOUT, "thread_local": False, **options}
+        tasks, threads = self.clients
+        return Lock(tasks, f"{tag}tasks", **options), sync.Lock(threads, f"{tag}threads", **options)
+
+    async def lock_on(self, server, tag, **options):
+        locks = self.locks(tag, **options)
+        assert all(await both(locks, "acquire"))
+        assert all(call(server, "EXISTS", lock.name) for lock in locks)
+        await both(locks, "release")
+
+    def forbid_channels(self):
+        """Otherwise a node that loses its slots may end the subscriptions, which makes the sessions reconnect."""
+        self.forbids_channels = True
+        for server in self.cluster.servers:
+            call(server, *"ACL SETUSER default resetchannels".split())
+
+    def settle(self, *servers):
+        def owners(server):
+            return tuple(sorted((each[0], each[1], each[2][1]) for each in call(server, "CLUSTER SLOTS")))
+
+        servers = servers or self.cluster.servers
+        eventually(lambda: len(set(map(owners, servers))) == 1, HANG_TIMEOUT)
+        eventually(lambda: all("state:ok" in call(each, "CLUSTER INFO") for each in servers), HANG_TIMEOUT)
+
+    def add_node(self):
+        options = "--cluster-node-timeout", "60000", "--cluster-allow-replica-migration", "no"
+        node = self._stack.enter_context(running_server(self.first.kind, *OPTIONS, *options))
+        for server in self.cluster.servers:
+            call(node, "CLUSTER MEET", HOST, server.port)
+        self.cluster.primaries.append(node)
+        if self.forbids_channels:
+            self.forbid_channels()
+        for one, other in itertools.permutations(self.cluster.servers, 2):
+            eventually(lambda: call(one, "CLUSTER MYID") in call(other, "CLUSTER NODES"), HANG_TIMEOUT)  # noqa: B023
+        self.settle()
+        return node
+
+    def move(self, slots, source, target):
+        self.cluster.move_all(list(slots), source, target)
+        self.settle()
+
+    def remove(self, node):
+        """Do what `redis-cli --cluster del-node` does, which leaves the node running."""
+        self.cluster.primaries.remove(node)
+        for server in self.cluster.servers:
+            with contextlib.suppress(redis.ResponseError):  # it has learned that from another node
+                call(server, "CLUSTER FORGET", call(node, "CLUSTER MYID"))
+        call(node, "CLUSTER RESET")
+
+    def fail_over(self):
+        self.cluster.take_over(self.cluster.replica)
+        self.settle()
+
+    def replace_first(self):
+        """Promote the replica of a primary that cannot take part."""
+        call(self.cluster.replica, "CLUSTER FAILOVER", "TAKEOVER")
+        self.settle(*self.cluster.servers[1:])
+
+    def slot_queries(self):
+        counts = [each.admin().info("commandstats") for each in self.cluster.servers]
+        return sum(each.get("cmdstat_cluster|slots", {}).get("calls", 0) for each in counts)
+
+
+def both(locks, method):
+    of_task, of_thread = (getattr(lock, method) for lock in locks)
+    return asyncio.gather(of_task(), asyncio.to_thread(of_thread))
+
+
+@pytest.fixture
+def site(any_server):
+    if any_server.kind == "redis6":
+        pytest.skip("a cluster of Redis 6 has no queues, and does not count subcommands")
+    with running_cluster(any_server.kind) as cluster, contextlib.ExitStack() as stack:
+        cluster.first_shard()
+        # A node votes only for a replica that it knows, and the long timeout delays a second election for minutes.
+        eventually(
+            lambda: all("slave" in call(each, "CLUSTER NODES") for each in cluster.servers), HANG_TIMEOUT
+        )
+        cluster.tolerate_stalls()
+        site = Site(cluster, stack)
+        site.settle()
+        yield site
+
+
+def on_site(test):
+    """Turn an `async def` test into a plain one that closes its clients."""
+
+    async def main(site, **fixtures):
+        try:
+            await test(site, **fixtures)
+        finally:
+            await aclose(site.clients[0])
+            for client in site.clients:
+                await close(client)
+
+    return functools.wraps(test)(lambda **fixtures: asyncio.run(main(**fixtures)))
+
+
+# ---- failovers ----
+
+
+@on_site
+async def test_a_loop_follows_a_failover_that_another_loop_has_found(site):
+    async def lock_elsewhere():
+        async with site.locks(FIRST)[0]:
+            await close(site.clients[0])  # its connections belong to this loop
+
+    site.forbid_channels()
+    await site.connect()
+    await site.lock_on(site.first, FIRST)
+    await close(site.clients[0])
+    site.fail_over()
+    await asyncio.to_thread(asyncio.run, lock_elsewhere())
+    await site.lock_on(site.cluster.replica, FIRST, blocking=False)
+
+
+@on_site
+async def test_an_attempt_to_the_former_primary_does_not_win(site):
+    old, new = site.first, site.cluster.replica
+
+    def paused_on(server):
+        return sum("b" in each["flags"] for each in server.admin().client_list())
+
+    site.forbid_channels()
+    await site.connect(socket_timeout=HANG_TIMEOUT)
+    call(old, "CLIENT PAUSE", 60_000, "WRITE")
+    locking = asyncio.create_task(site.lock_on(new, FIRST))
+    await aeventually(lambda: paused_on(old) >= 2)
+    old.process.send_signal(signal.SIGSTOP)
+    site.replace_first()
+    call(new, "CLIENT PAUSE", 60_000, "WRITE")
+    await aeventually(lambda: paused_on(new) >= 2, HANG_TIMEOUT)
+    old.process.send_signal(signal.SIGCONT)
+    await aeventually(lambda: call(old, "ROLE")[0] != "master", HANG_TIMEOUT)
+    earlier = paused_on(new)
+    call(old, "CLIENT UNPAUSE")
+    await aeventually(lambda: locking.done() or paused_on(new) > earlier, HANG_TIMEOUT)
+    call(new, "CLIENT UNPAUSE")
+    await locking
+
+
+@on_site
+async def test_a_protected_holder_leaves_a_demoted_primary(site):
+    """A redirected renewal does not count for such a lock."""
+    site.forbid_channels()
+    await site.connect()
+    for client in site.clients:
+        protect_locks(client, replicas=0, grace=9)
+    locks = site.locks(FIRST)
+    assert all(await both(locks, "acquire"))
+    await asyncio.to_thread(site.fail_over)
+    await renewed(locks)
+    await both(locks, "release")
+
+
+async def renewed(locks):
+    """Wait until the leases reach further than they do now."""
+    ends = {lock: time.monotonic() + lock.remaining() + 1 for lock in locks}
+    await aeventually(
+        lambda: all(time.monotonic() + lock.remaining() > end for lock, end in ends.items()), HANG_TIMEOUT
+    )
+    assert all(lock.is_locked() for lock in locks)
+
+
+@on_site
+async def test_locks_do_not_need_calls_of_the_client_that_never_return(site, monkeypatch):
+    over, calls = threading.Event(), []
+
+    def hang(*command):
+        calls.append(command)
+        over.wait()
+
+    await site.connect(socket_timeout=1)
+    await site.lock_on(site.first, FIRST)
+    tasks, threads = site.clients
+    monkeypatch.setattr(type(tasks.nodes_manager), "initialize", asyncio.Event().wait)
+    monkeypatch.setattr(threads.nodes_manager, "initialize", hang)
+    for node in threads.get_nodes():
+        monkeypatch.setattr(node.redis_connection, "execute_command", hang)
+    try:
+        site.first.stop()
+        site.replace_first()
+        await site.lock_on(site.cluster.replica, FIRST)
+        assert len(calls) <= len(threads.get_nodes()) + 1
+    finally:
+        over.set()
+
+
+@on_site
+async def test_threads_level_off_while_the_cluster_is_frozen(site, monkeypatch):
+    """Connecting has a timeout. Without one, each query of the slots or of a semaphore's board keeps its thread."""
+
+    def threads_in_client():
+        def is_in_client(frame):
+            return frame is not None and (
+                frame.f_code.co_name == "execute_command" or is_in_client(frame.f_back)
+            )
+
+        return sum(map(is_in_client, sys._current_frames().values()))
+
+    def use():
+        with sync.Semaphore(site.clients[1], f"{SECOND}permits", 12, blocking_timeout=HANG_TIMEOUT * 2):
+            pass
+
+    await site.connect(socket_timeout=None)
+    use()
+    before, failures, suspend = threads_in_client(), [], board.Board.suspend
+    with monkeypatch.context() as patch:
+        patch.setattr(board.Board, "suspend", lambda self: failures.append(suspend(self)))
+        for module, name in (board, "BOARD_TIMEOUT"), (board, "SUSPENSION"), (request, "RETRY_TIMEOUT"):
+            patch.setattr(module, name, 0.05)
+        for server in site.cluster.servers:
+            server.process.send_signal(signal.SIGSTOP)
+        using = asyncio.create_task(asyncio.to_thread(use))
+        try:
+            await aeventually(lambda: len(failures) >= 15, HANG_TIMEOUT)
+            assert threads_in_client() - before <= 15
+        finally:
+            for server in site.cluster.servers:
+                server.process.send_signal(signal.SIGCONT)
+    await using
+    await aeventually(lambda: threads_in_client() <= before)
+
+
+# ---- nodes that come and go ----
+
+
+@pytest.mark.parametrize("stops", [False, True])
+@on_site
+async def test_holders_and_waiters_leave_a_removed_node(site, stops):
+    site.forbid_channels()
+    node = site.add_node()
+    site.move([SLOT], site.second, node)
+    await site.connect()
+    holders, waiters = site.locks(SECOND, lease=120), site.locks(SECOND, blocking_timeout=2 * HANG_TIMEOUT)
+    assert all(await both(holders, "acquire"))
+    waiting = both(waiters, "acquire")
+    await aeventually(lambda: all(stats(client)["waiting_now"] for client in site.clients))
+    site.move([SLOT], node, site.second)
+    site.remove(node)
+    if stops:
+        node.stop()
+    assert all(await both(holders, "reacquire"))
+    await both(holders, "release")
+    assert all(await waiting)
+    await both(waiters, "release")
+    await site.lock_on(site.second, SECOND, blocking=False)
+
+
+@on_site
+async def test_an_idle_connection_leaves_a_removed_former_primary(site):
+    await site.connect()
+    site.fail_over()
+    await site.lock_on(site.cluster.replica, FIRST)
+    site.remove(site.first)
+    await site.lock_on(site.cluster.replica, "{f}")  # another slot of that shard
+
+
+@on_site
+async def test_a_redirect_makes_a_new_node_known_to_the_client(site):
+    """Otherwise the client would know no node once all its old ones are gone."""
+    site.forbid_channels()
+    await site.connect()
+    await site.lock_on(site.second, SECOND)
+    node = site.add_node()
+    site.move([SLOT], site.second, node)
+    await site.lock_on(node, SECOND)
+    await aeventually(lambda: all(client.get_node(HOST, node.port) for client in site.clients))
+
+
+@pytest.mark.parametrize("former_slots", [1, 200])
+@on_site
+async def test_a_node_with_one_slot_has_the_queue(site, former_slots):
+    """The clients' maps are from the time when it had `former_slots`."""
+    node, slots = site.add_node(), range(SLOT, SLOT + former_slots)
+    site.move(slots, site.second, node)
+    await site.connect()
+    maps = [client.nodes_manager.slots_cache for client in site.clients]
+    site.move(slots[1:], node, site.second)
+    await site.lock_on(node, SECOND, blocking=False)
+    assert len(call(node, "PUBSUB SHARDCHANNELS")) >= 2
+    for client, loaded in zip(site.clients, maps, strict=True):
+        assert client.nodes_manager.slots_cache is loaded, "a reload can break the application's commands"
+
+
+# ---- what must cost nothing ----
+
+
+@on_site
+async def test_a_slot_without_an_owner_causes_one_query_a_second(site):
+    await site.connect()
+    await site.lock_on(site.second, SECOND)
+    for server in site.cluster.servers:
+        call(server, "CONFIG SET", "cluster-require-full-coverage", "no")
+    for server in site.second, site.first, site.third, site.cluster.replica:
+        with contextlib.suppress(redis.ResponseError):  # it has learned that from another node
+            call(server, "CLUSTER DELSLOTS", SLOT)
+    before, began = site.slot_queries(), time.monotonic()
+    locks = [site.locks(f"{SECOND}{number}", blocking_timeout=3)[0] for number in range(10)]
+    for error in await asyncio.gather(*(lock.acquire() for lock in locks), return_exceptions=True):
+        assert isinstance(error, redis.exceptions.ClusterDownError)
+    assert site.slot_queries() - before <= time.monotonic() - began + 1
+    assert not stats(site.clients[0])["reconnects"]
+
+
+@on_site
+async def test_a_redirect_to_the_same_address_keeps_the_connection(site):
+    await site.connect(address_remap=lambda _: (HOST, site.first.port))
+    await site.lock_on(site.first, FIRST)
+    with pytest.raises(redis.exceptions.MovedError):
+        await site.locks(SECOND)[0].acquire()
+    assert not stats(site.clients[0])["reconnects"]
+
+
+@pytest.mark.usefixtures("no_concurrent_attempts")
+@on_site
+async def test_a_migrated_lock_causes_no_query(site):
+    site.forbid_channels()
+    await site.connect()
+    before, locks = site.slot_queries(), site.locks(SECOND, lease=120)
+    assert all(await both(locks, "acquire"))
+    site.cluster.move_all([SLOT], site.second, site.third)
+    await both(locks, "release")
+    await site.lock_on(site.third, SECOND)
+    assert site.slot_queries() == before
