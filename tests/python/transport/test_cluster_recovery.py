@@ -18,7 +18,7 @@ from support.clusters import OPTIONS, call, running_cluster
 from support.servers import HOST, running_server
 from support.waiting import HANG_TIMEOUT, aeventually, eventually
 
-from aioredlock_c import Lock, aclose, protect_locks, stats, sync
+from aioredlock_c import Lock, Semaphore, aclose, protect_locks, stats, sync
 from aioredlock_c._primitives.semaphore import board
 from aioredlock_c._queries import request
 
@@ -326,6 +326,19 @@ async def test_a_node_with_one_slot_has_the_queue(site, former_slots):
     assert len(call(node, "PUBSUB SHARDCHANNELS")) >= 2
     for client, loaded in zip(site.clients, maps, strict=True):
         assert client.nodes_manager.slots_cache is loaded, "a reload can break the application's commands"
+
+
+@on_site
+async def test_a_protected_semaphore_raises_the_clients_error_during_a_migration(site):
+    await site.connect()
+    protect_locks(site.clients[0], replicas=0, grace=2)
+    async with site.locks(SECOND)[0]:  # waits through the grace period
+        pass
+    site.cluster.begin_move(SLOT, site.third)
+    with pytest.raises(redis.exceptions.AskError) as raised:
+        async with Semaphore(site.clients[0], f"{SECOND}permits", 12, blocking_timeout=5):
+            pass
+    assert raised.value.port == site.third.port
 
 
 # ---- what must cost nothing ----
