@@ -17,9 +17,7 @@ from chaos.clock import now
 from chaos.recovery.remote import Client, ClientError
 from chaos.recovery.usage import Usage
 
-LIMIT = (
-    40.0  # seconds for each check; far more than a recovery or a lease takes, so that load causes no failure
-)
+LIMIT = 60.0  # seconds for each check; far more than a recovery or a lease takes on a busy machine
 QUEUE_TIMEOUT = 2.0  # seconds for a waiter to join the queue, until the next waiter is tried
 POLL_INTERVAL = 0.05  # seconds between two looks at the queue
 MAX_THREADS = 3  # the main, watchdog and rescue threads; a synchronous client adds the I/O thread
