@@ -38,13 +38,15 @@ static bool is_inside_finalizer(void)
     return found;
 }
 
-/* A pending call, which runs on the main thread. `argument` is a tuple of the exception and of its thread. */
-static int raise_pending(void *argument)
+/* Raises the exception that was given to signals_raise_later, or postpones it again inside a __del__ method.
+ * Python runs this on the main thread, between two instructions (Py_AddPendingCall). Steals `argument`, a tuple
+ * of the exception and the ID of the thread that has postponed it. */
+static int raise_postponed_error(void *argument)
 {
     PyObject *pair = argument;
     bool is_same_thread = PyLong_AsUnsignedLong(PyTuple_GET_ITEM(pair, 1)) == PyThread_get_thread_ident();
 
-    if (is_same_thread && is_inside_finalizer() && Py_AddPendingCall(raise_pending, pair) == 0)
+    if (is_same_thread && is_inside_finalizer() && Py_AddPendingCall(raise_postponed_error, pair) == 0)
         return 0;
     PyErr_SetRaisedException(Py_NewRef(PyTuple_GET_ITEM(pair, 0)));
     Py_DECREF(pair);
@@ -61,7 +63,7 @@ void signals_raise_later(PyObject *error)
     PyObject *current = PyErr_GetRaisedException();
     PyObject *pair = Py_BuildValue("(Ok)", error, PyThread_get_thread_ident());
 
-    if (pair == NULL || Py_AddPendingCall(raise_pending, pair) < 0) {
+    if (pair == NULL || Py_AddPendingCall(raise_postponed_error, pair) < 0) {
         Py_XDECREF(pair);
         PyErr_SetRaisedException(Py_NewRef(error));
         PyErr_WriteUnraisable(NULL);
