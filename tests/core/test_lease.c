@@ -1,11 +1,5 @@
 /* lease.c and backoff.c: arithmetic at its edges. */
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
-
+#include "assertions.h"
 #include "core/lease.h"
 
 #define HOUR (3600 * ARL_SECOND)
@@ -29,7 +23,7 @@ static void a_long_lease_is_renewed_within_a_minute(void **state)
     struct arl_lease lease;
     arl_lease_begin(&lease, 0, 24 * HOUR, ARL_NEVER, 0);
     arl_lease_assign(&lease, 24 * HOUR, true, &dice, 0);
-    assert_in_range(lease.renew_at, 52800 * ARL_MS, 60 * ARL_SECOND);
+    assert_uint_in_range(lease.renew_at, 52800 * ARL_MS, 60 * ARL_SECOND);
     assert_int_equal(arl_lease_reply_timeout(&lease), 60 * ARL_SECOND);
 }
 
@@ -57,8 +51,8 @@ static void rounding_never_delays_a_renewal(void **state)
         struct arl_random same = dice;
         arl_ns now = HOUR + 7 * ttl;
         arl_ns exact = planned(ttl, false, &same, now); /* a check has the same jitter, and is not rounded */
-        assert_in_range(planned(ttl, true, &dice, now), exact - ttl / 150, exact);
-        assert_in_range(exact - now, ttl / 3 - ttl / 30, ttl / 3);
+        assert_uint_in_range(planned(ttl, true, &dice, now), exact - ttl / 150, exact);
+        assert_uint_in_range(exact - now, ttl / 3 - ttl / 30, ttl / 3);
     }
 }
 
@@ -104,9 +98,9 @@ static void retry_delays_add_up_without_overflow(void **state)
     (void)state;
     const arl_ns low = 20 * ARL_MS, high = 100 * ARL_MS;
     assert_int_equal(arl_backoff_schedule(&dice, 0, low, high), 0);
-    assert_in_range(arl_backoff_schedule(&dice, 1, low, high), low, high);
-    assert_in_range(arl_backoff_schedule(&dice, 10, low, high), 28 * 60 * ARL_MS + 10 * low,
-                    28 * 60 * ARL_MS + 10 * high);
+    assert_uint_in_range(arl_backoff_schedule(&dice, 1, low, high), low, high);
+    assert_uint_in_range(arl_backoff_schedule(&dice, 10, low, high), 28 * 60 * ARL_MS + 10 * low,
+                         28 * 60 * ARL_MS + 10 * high);
     assert_int_equal(arl_backoff_schedule(&dice, 5, 0, 0), 5 * ARL_MS);
     assert_int_equal(arl_backoff_schedule(&dice, INT64_MAX, low, high), ARL_NEVER);
     assert_true(arl_backoff_schedule(&dice, 4, 0, ARL_NEVER) > ARL_NEVER / 2);
@@ -116,8 +110,8 @@ static void backoff_delays_stay_within_fixed_bounds(void **state)
 {
     (void)state;
     for (int failed = 0; failed < 300; failed++) {
-        assert_in_range(arl_backoff_poll(&dice, failed), 20 * ARL_MS, ARL_SECOND / 2);
-        assert_in_range(arl_backoff_release(&dice, failed), 25 * ARL_MS, 30 * ARL_SECOND);
+        assert_uint_in_range(arl_backoff_poll(&dice, failed), 20 * ARL_MS, ARL_SECOND / 2);
+        assert_uint_in_range(arl_backoff_release(&dice, failed), 25 * ARL_MS, 30 * ARL_SECOND);
     }
 }
 

@@ -7,13 +7,7 @@
 #ifndef WORLD_H
 #define WORLD_H
 
-#include <setjmp.h>
-#include <stdarg.h>
-#include <stddef.h>
-#include <stdint.h>
-
-#include <cmocka.h>
-
+#include "assertions.h"
 #include "core/arl.h"
 
 struct world {
