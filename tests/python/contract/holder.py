@@ -82,9 +82,13 @@ class Holder:
     def has_entered(self):
         return self._entered.done()
 
+    def remaining(self):
+        """Return the seconds for which the holder considers its lease valid, or 0 for a decorated function."""
+        return 0 if self._lease is None else self._lease.remaining()
+
     def trusts_lease(self):
         """Tell whether the holder considers its lease valid. A decorated function cannot ask, so it gives False."""
-        return self._lease is not None and self._lease.remaining() > 0
+        return self.remaining() > 0
 
     async def entered(self):
         """Return self once the block runs, or raise what the acquire has raised."""

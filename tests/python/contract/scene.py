@@ -36,6 +36,20 @@ async def all_finished(blocks):
     await finished(asyncio.gather(*blocks), "some calls did not return")
 
 
+def prefixing_client(module, port, get_prefix, **settings):
+    """Return a client of `redis` or `redis.asyncio` that puts `get_prefix()` before each key."""
+
+    class Prefixing(module.Redis):
+        def execute_command(self, verb, *arguments, **options):
+            arguments = list(arguments)
+            places = range(2, 2 + int(arguments[1])) if verb.startswith("EVAL") else []
+            for index in [0] if verb in ("SET", "GET", "EXISTS", "PTTL") else places:
+                arguments[index] = get_prefix().encode() + self.get_encoder().encode(arguments[index])
+            return super().execute_command(verb, *arguments, **options)
+
+    return Prefixing(host=HOST, port=port, **settings)
+
+
 class Scene:
     """An async context manager, which fails if anything is left on the server at its end.
 
@@ -45,14 +59,17 @@ class Scene:
         servers: All that store keys. Clients connect to the first one.
         clients: Existing ones to use instead: for the subject, its rivals and the spare permits.
         spare_permits: False leaves all permits of a semaphore free.
+        name: The lock's name, instead of a fresh one.
+        prefix: The key prefix that `clients` add. The scene ignores the keys under other prefixes.
 
     Attributes:
         client: The subject's client.
         other: The asyncio client of its rivals. It has its own connection, as another process would.
     """
 
-    def __init__(self, subject, *servers, clients=None, spare_permits=True):
-        self.subject, self.servers, self.name = subject, servers, f"nightly-{uuid.uuid4().hex[:12]}"
+    def __init__(self, subject, *servers, clients=None, spare_permits=True, name=None, prefix=""):
+        self.subject, self.servers, self.prefix = subject, servers, prefix
+        self.name = name or f"nightly-{uuid.uuid4().hex[:12]}"
         self.port, self.admin = servers[0].port, servers[0].admin()
         self._given_clients, self._takes_spare_permits = clients, spare_permits
         self._clients, self._holders, self._spare_permits, self._spare_keys = [], [], [], []
@@ -135,9 +152,13 @@ class Scene:
         return sorted(
             key
             for server in self.servers
-            for key in server.admin().keys(f"*{self.name}*")
+            for key in server.admin().keys(f"{self.prefix}*{self.name}*")
             if key not in self._spare_keys and not self._may_stay(server.admin(), key)
         )
+
+    def essential_keys(self):
+        """Return the keys without which the holder loses its lock. A writer's turn only orders the waiters."""
+        return [key for key in self.keys() if not key.endswith(":arl-turn")]
 
     def _may_stay(self, admin, key):
         """Heartbeats, fencing tokens and a large semaphore's bookkeeping exclude nobody, but must expire."""
@@ -152,7 +173,7 @@ class Scene:
         return sum(
             server.admin().zcount(board, 1, "+inf")
             for server in self.servers
-            for board in server.admin().keys(f"*{self.name}*board-{self.subject.limit}")
+            for board in server.admin().keys(f"{self.prefix}*{self.name}*board-{self.subject.limit}")
         )
 
     def counts(self, *names):

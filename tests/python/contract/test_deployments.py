@@ -13,7 +13,7 @@ from support.servers import HOST, running_server, start_server
 from werkzeug.local import LocalProxy
 
 from aioredlock_c import protect_locks, stats, sync
-from contract.scene import Scene
+from contract.scene import Scene, prefixing_client
 from contract.subjects import SELECTED
 
 CREDENTIALS = {"username": "locks", "password": "password"}
@@ -133,15 +133,7 @@ def test_client_that_decodes_responses(store):
 
 def test_client_that_prefixes_keys(any_server):
     def connect(module):
-        class Shop(module.Redis):
-            def execute_command(self, verb, *words, **options):
-                words = list(words)
-                places = range(2, 2 + int(words[1])) if verb.startswith("EVAL") else []
-                for index in [0] if verb in ("SET", "GET", "EXISTS", "PTTL") else places:
-                    words[index] = b"shop:" + self.get_encoder().encode(words[index])
-                return super().execute_command(verb, *words, **options)
-
-        return Shop(host=HOST, port=server.port, **CREDENTIALS)
+        return prefixing_client(module, server.port, lambda: "shop:", **CREDENTIALS)
 
     with running_server(any_server.kind) as server:
         # The server denies every key that has no prefix, or has it twice.

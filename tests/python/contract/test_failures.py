@@ -13,11 +13,6 @@ from contract.scene import SHORT_LEASE, for_all_at_once, for_each, until
 from contract.stepping import SteppingProxy, take_down
 
 
-def essential_keys(scene):
-    """A writer's turn only orders the waiters."""
-    return [key for key in scene.keys() if not key.endswith(":arl-turn")]
-
-
 @for_all_at_once
 @pytest.mark.wall_clock
 async def test_renewal_outlasts_the_lease(scene):
@@ -35,7 +30,7 @@ async def test_loss_of_any_key_is_reported_once(scene):
 
     async def lose(index):
         holder = await scene.holder(lease=SHORT_LEASE, on_lost=lambda *loss: losses.append(loss)).entered()
-        keys = essential_keys(scene)
+        keys = scene.essential_keys()
         scene.admin.delete(keys[index])
         with as_violation():
             await until(lambda: len(losses) > index, lambda: f"the loss of {keys[index]} was not reported")
@@ -78,7 +73,7 @@ async def test_loss_can_cancel_a_task(scene):
 @for_each()
 async def test_release_reports_a_loss_and_spares_the_successor(scene):
     holder = await scene.holder().entered()
-    key = essential_keys(scene)[-1]
+    key = scene.essential_keys()[-1]
     scene.admin.set(key, "successor")
     await scene.leave_after_loss(holder)
     assert scene.admin.getdel(key) == "successor"
