@@ -16,13 +16,12 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from support.released import EXPORTS
 from support.servers import found_binaries
 
 from chaos.claims import check_coverage
 from chaos.controller import Setup, Verdict, run_plan, subjects_of, workers_for
 from chaos.plan import PLANS, seed_of_commit
-from chaos.releases import CURRENT, Version, built_releases
+from chaos.releases import CURRENT, MIXED_RELEASES, Version, built_releases
 from chaos.topologies import TOPOLOGIES
 
 ROUND_SECONDS = 60.0  # seconds
@@ -104,7 +103,7 @@ def main() -> int:
     total: Counter[str] = Counter()
     failed = []
     rounds = itertools.product(round_lengths(arguments.seconds), topologies)
-    with built_releases(EXPORTS if arguments.mixed else ()) as releases:
+    with built_releases(MIXED_RELEASES if arguments.mixed else ()) as releases:
         for seed, (seconds, topology) in enumerate(rounds, arguments.seed):
             server = servers[seed % len(servers)]
             faults, passed = run_round(seed, seconds, server, topology, (CURRENT, *releases), arguments.keep)

@@ -216,7 +216,7 @@ def check_early_losses(holds: Holds) -> list[str]:
 def check_watchdog(holds: Holds, faults: FaultHistory) -> list[str]:
     """Check that a hold survives a blocked loop or a kept GIL, unless another fault may have prevented its renewal."""
     others = [fault for fault in (*faults.journal, *faults.slow) if fault.kind not in ("block", "keep_gil")]
-    # An earlier release renews none of its leases while it keeps the GIL, so they may be about to expire afterwards.
+    # A release before 0.6 renews no lease while it keeps the GIL, so its leases may be about to expire afterwards.
     others += [
         FaultRecord("keep_gil", begin, end, hold.worker)
         for hold in holds

@@ -27,6 +27,8 @@ from chaos.topologies import TOPOLOGIES
 
 TASKS = 10  # of each worker
 KEYS = 32
+MIXED_CONTENTION = 14  # with earlier releases, each key is as contended as if so many workers shared all keys
+START_TIMEOUT = 60.0  # seconds until each worker must have held a lock
 KEYS_GONE_WITHIN = 5.0  # seconds after the last worker has exited; the longest TTL that extend() can produce
 MIN_EFFECTIVE_SHARE = 0.75  # the share of the planned faults that must have had an effect
 
@@ -46,6 +48,11 @@ class Setup:
     planted_bug: str = ""  # if set, the workers use this lock of planted_bugs.py
     topology: str = "single"
     versions: tuple[Version, ...] = (CURRENT,)
+
+    @property
+    def key_share(self) -> float:
+        """The share of the keys that is used. A mixed run uses fewer, so that the versions often meet at one."""
+        return self.workers / MIXED_CONTENTION if len(self.versions) > 1 else 1.0
 
     def version_of(self, worker: int) -> Version:
         """Give the first version two workers, one on asyncio and one on uvloop. The others get one each."""
@@ -101,9 +108,10 @@ class Run:
                 "plan": setup.plan,
                 "seed": setup.seed,
                 "route": self._server.route(proxy.ports),
-                "workers": setup.workers,
                 "tasks": setup.tasks,
-                "keys": setup.keys,
+                "keys": round(setup.keys * setup.key_share),
+                "key_share": setup.key_share,
+                "can_rescue": version.can_rescue,
                 "register": self._register.path,
                 "planted_bug": setup.planted_bug,
                 "family": [] if setup.planted_bug else list(map(str, subjects_of(version))),
@@ -142,7 +150,8 @@ class Run:
     async def _wait_for_workers(self, register: RegisterClient) -> None:
         """Wait until each worker has held a lock."""
         seen: set[str] = set()
-        for _ in range(1000):
+        deadline = time.monotonic() + START_TIMEOUT
+        while time.monotonic() < deadline:
             seen.update(hold["hold"].split("/")[0] for hold in await register.ask("inside"))
             if len(seen) == len(self._workers):
                 return

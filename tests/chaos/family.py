@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import math
 import random
 import time
 from collections.abc import Iterator
@@ -23,13 +22,15 @@ import aioredlock_c
 from chaos.claims import LEASE, PREFIX
 from chaos.clients import new_client
 from chaos.clock import now
-from chaos.plan import WORKERS
 from chaos.records import Log
 
 WAIT_TIMEOUT = 1.0  # seconds
+# Seconds, until a task or thread has entered once. Each version must hold each primitive, and at full contention few
+# attempts get all keys of a MultiLock within WAIT_TIMEOUT.
+FIRST_WAIT_TIMEOUT = 5.0
 MAX_PAUSE = 1.0  # seconds between attempts; more load would delay the holders that checkers.py times
 CHECK_INTERVAL = 0.2  # seconds between two records of a holder
-# For every WORKERS processes. With more contention, a run could end before each version has held a MultiLock.
+# A run with earlier releases uses only a share of these: see `Setup.key_share`.
 EXCLUSIVE_KEYS = 16  # shared by Lock, RLock, MultiLock and `locked`
 READ_WRITE_LOCKS = 3
 SMALL_SEMAPHORES = 2
@@ -47,27 +48,35 @@ class Attempt:
     """One `with` statement with random keys and duration. It writes the records that claims.py reads."""
 
     def __init__(
-        self, subject: Subject, client: object, rng: random.Random, log: Log, hold: str, workers: int
+        self,
+        subject: Subject,
+        client: object,
+        rng: random.Random,
+        log: Log,
+        hold: str,
+        key_share: float,
+        timeout: float,
     ) -> None:
-        self._log, self._hold, scale = log, hold, math.ceil(workers / WORKERS)
+        self._log, self._hold = log, hold
+        self.has_entered = False
         self._seconds = rng.uniform(0.0, 0.1) if rng.random() < 0.95 else rng.uniform(0.3, 1.2 * LEASE)
         if subject.kind == "large_semaphore":
             name = "large"
             self._seconds += 0.8  # so that it is full most of the time
         elif subject.limit > 1:
-            name = f"small{rng.randrange(SMALL_SEMAPHORES)}"
+            name = f"small{rng.randrange(round(SMALL_SEMAPHORES * key_share))}"
         elif subject.side:
-            name = f"rw{rng.randrange(READ_WRITE_LOCKS * scale)}"
+            name = f"rw{rng.randrange(round(READ_WRITE_LOCKS * key_share))}"
         else:
-            name, numbers = "key", rng.sample(range(EXCLUSIVE_KEYS * scale), len(subject.suffixes))
+            name, numbers = "key", rng.sample(range(round(EXCLUSIVE_KEYS * key_share)), len(subject.suffixes))
             subject = replace(subject, suffixes=tuple(map(str, numbers)))
         self._subject, self._keys = subject, subject.names(PREFIX + name)
-        wait = 0 if rng.random() < 0.1 else WAIT_TIMEOUT
+        wait = 0 if rng.random() < 0.1 else timeout
         self._lock = create(subject, client, PREFIX + name, wait)
 
     def _work(self, handle) -> Iterator[float]:
         """Yield the seconds to sleep inside the block."""
-        entered_at = now()
+        entered_at, self.has_entered = now(), True
         self._log.add("entered", self._hold, entered_at, str(self._subject), self._keys)
         while True:
             checked_at = now()  # read first, so that a delay makes the recorded lease shorter, never longer
@@ -108,7 +117,7 @@ async def use_family(
     directory: Path,
     finishing: asyncio.Event,
     route: dict[str, Any],
-    workers: int,
+    key_share: float,
 ) -> None:
     """Run a task or a thread for each named subject until `finishing` is set."""
     log = Log(directory / f"family-{worker}.log")
@@ -117,16 +126,19 @@ async def use_family(
 
     async def repeat(number: int, subject: Subject) -> None:
         rng = random.Random(f"{seed} {worker} family {number}")
+        timeout = FIRST_WAIT_TIMEOUT
         for count in itertools.count():
             await asyncio.sleep(rng.uniform(0.0, MAX_PAUSE))
             if finishing.is_set():
                 return
             client = sync_client if subject.threaded else async_client
-            attempt = Attempt(subject, client, rng, log, f"{worker}/{number}-{count}", workers)
+            attempt = Attempt(subject, client, rng, log, f"{worker}/{number}-{count}", key_share, timeout)
             if subject.threaded:
                 await asyncio.wrap_future(threads.submit(attempt.run))
             else:
                 await attempt.arun(rng.uniform(0.0, 0.05) if rng.random() < 0.1 else None)
+            if attempt.has_entered:
+                timeout = WAIT_TIMEOUT
 
     while True:
         try:  # a synchronous cluster client connects in its constructor

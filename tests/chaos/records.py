@@ -6,7 +6,7 @@ Each line is a JSON list of an event, the name of a hold, a time on the shared c
     entered   fencing token               the register has admitted the holder
     checked   held, lease end             the results of is_locked() and remaining()
     blocked   end                         the hold has blocked the event loop from the event's time until `end`
-    kept_gil  end, can rescue             likewise with the GIL; earlier releases have no rescue thread
+    kept_gil  end, can rescue             likewise with the GIL; releases before 0.6 have no rescue thread
     left                                  release() is called next
     lost                                  on_lost was called
     refused                               the register has refused a write

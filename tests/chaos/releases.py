@@ -9,7 +9,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from support.released import EXPORTS, ROOT, build_release
+from support.released import EXPORTS, RELEASES, ROOT, build_release
+
+# One release of each minor version, because each needs a process: 0.8.1 stands for 0.8.0 too.
+MIXED_RELEASES = tuple(commit for commit in EXPORTS if commit != "0a6efc1")
+WITHOUT_RESCUE_THREAD = RELEASES[: RELEASES.index("a0b2fe4")]  # those before version 0.6
 
 
 @dataclass(frozen=True)
@@ -24,6 +28,11 @@ class Version:
 
     def has(self, export: str) -> bool:
         return not self.commit or export in EXPORTS[self.commit]
+
+    @property
+    def can_rescue(self) -> bool:
+        """Whether it must keep its locks during a call that keeps the GIL."""
+        return self.commit not in WITHOUT_RESCUE_THREAD
 
 
 CURRENT = Version()

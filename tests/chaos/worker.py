@@ -44,15 +44,16 @@ class Settings:
     plan: str
     seed: int
     route: dict[str, Any]  # arguments of new_client()
-    workers: int
     tasks: int
     keys: int
+    key_share: float  # the share of its keys that family.py uses
     loop: str
     register: str
     log: str
     planted_bug: str
     family: list[str]  # the subjects of family.py
     release: str  # the folder of an earlier release that must have been imported, if any
+    can_rescue: bool  # this version has the rescue thread
 
 
 @dataclass
@@ -120,7 +121,7 @@ class Worker:
                     directory,
                     self._finishing,
                     settings.route,
-                    settings.workers,
+                    settings.key_share,
                 )
             )
         watching = asyncio.ensure_future(watch_loop(self._record_delay))
@@ -234,7 +235,7 @@ class Worker:
             self._log.add("blocked", hold, began, now())
         else:
             keep_gil(2 * ex, calls=rng.choice((1, 8)))
-            self._log.add("kept_gil", hold, began, now(), not self._settings.release)
+            self._log.add("kept_gil", hold, began, now(), self._settings.can_rescue)
 
     async def _maybe_extend(self, lock: Redisson, ex: float, rng: random.Random) -> None:
         """In the safe plan, extend some of the leases."""

@@ -28,7 +28,8 @@ RELEASES = (
     "d0a662c",  # version 0.5
     "a0b2fe4",  # version 0.6
     "aa1dc73",  # version 0.7
-    "0a6efc1",  # version 0.8
+    "0a6efc1",  # version 0.8.0
+    "e0c0511",  # version 0.8.1
 )
 # The lock types of the releases from which a rolling upgrade is tested by default: 0.2, and each one from 0.3 on.
 EXPORTS = {"6e18bed": ("Lock", "Redisson", "Semaphore")} | dict.fromkeys(

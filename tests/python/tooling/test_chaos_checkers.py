@@ -387,7 +387,9 @@ def test_a_loss_before_the_end_of_the_lease_is_found() -> None:
     ("can_rescue", "fault", "reported"),
     [(True, "keep_gil", True), (True, "cut", False), (False, "keep_gil", False)],
 )
-def test_a_kept_gil_excuses_only_an_earlier_release(can_rescue: bool, fault: str, reported: bool) -> None:
+def test_a_kept_gil_excuses_only_a_release_that_cannot_rescue(
+    can_rescue: bool, fault: str, reported: bool
+) -> None:
     holds = read_holds(
         lines(
             ("acquired", "1.0/a", 1.0, "k", "t", 1.0, 2.0),

@@ -6,8 +6,7 @@ import pytest
 from chaos.claims import LEASE, SUBJECTS, check_claims, check_coverage, read_claims
 from chaos.controller import Setup, subjects_of, workers_for
 from chaos.records import FaultRecord
-from chaos.releases import CURRENT, Version, built_releases
-from support.released import EXPORTS
+from chaos.releases import CURRENT, MIXED_RELEASES, Version, built_releases
 
 
 def claims(*holds):
@@ -77,11 +76,16 @@ def test_a_release_must_hold_the_subjects_that_it_has():
     assert len(check_coverage(claims(("lock", "a", 1, {"valid": 2})), subjects)) == len(subjects) - 1
 
 
-def test_each_release_runs_beside_the_checkout_on_both_event_loops():
-    setup = Setup(1, "safe", 1.0, "redis", versions=(CURRENT, *map(Version, EXPORTS)))
+def test_each_release_has_a_worker_and_the_checkout_has_one_on_each_event_loop():
+    setup = Setup(1, "safe", 1.0, "redis", versions=(CURRENT, *map(Version, MIXED_RELEASES)))
     workers = range(workers_for(setup.versions))
     assert set(map(setup.version_of, workers)) == set(setup.versions)
     assert {worker % 2 for worker in workers if setup.version_of(worker) == CURRENT} == {0, 1}
+
+
+def test_only_releases_before_0_6_may_lose_a_lock_while_they_keep_the_gil():
+    excused = [each.commit for each in (CURRENT, *map(Version, MIXED_RELEASES)) if not each.can_rescue]
+    assert excused == ["6e18bed", "4da7380", "ac6de78", "d0a662c"]
 
 
 def test_a_release_outside_the_history_is_skipped(capsys):
