@@ -15,7 +15,7 @@ from .._core import _fork_generation
 from .._state import PerPool
 from .addresses import Address
 
-MAX_ABANDONED_CALLS = 8  # for each node; more than one, because single connections of its pool may be dead
+MAX_ABANDONED_CALLS = 8  # for each node
 
 
 class ClientUnavailableError(Exception):
@@ -42,11 +42,17 @@ def only_call(client: object, subject: Hashable) -> Iterator[None]:
         del pending[key]
 
 
-async def call_node(client: object, node: Address, send: Callable[[], object]) -> object:
-    """Send a command on a thread. Raises asyncio's TimeoutError at once if too many earlier ones still hang."""
+async def call_node(
+    client: object, node: Address, send: Callable[[], object], is_alive: Callable[[object, Address], bool]
+) -> object:
+    """Send a command on a thread, and return the reply.
+
+    Raises:
+        asyncio.TimeoutError: At once, if too many earlier commands still hang, unless the node `is_alive`.
+    """
     abandoned, call = _abandoned_calls.setdefault(client, {}).setdefault(node, []), _ClientCall()
     abandoned[:] = [each for each in abandoned if not each.has_returned]
-    if len(abandoned) >= MAX_ABANDONED_CALLS:
+    if len(abandoned) >= MAX_ABANDONED_CALLS and not is_alive(client, node):
         raise asyncio.TimeoutError
 
     def run() -> object:
@@ -60,8 +66,3 @@ async def call_node(client: object, node: Address, send: Callable[[], object]) -
     except asyncio.CancelledError:
         abandoned.append(call)
         raise
-
-
-def forget_abandoned_calls(client: object, node: Address) -> None:
-    """Lift the limit of `call_node`, because the node has replied on a new connection."""
-    (_abandoned_calls.get(client) or {}).pop(node, None)

@@ -26,6 +26,7 @@ from .._compat.event_loop import timeout
 from .._compat.threads import in_thread
 from .._pinned import class_of
 from .._transport.relay import Relay
+from .._transport.slot_map import is_connected
 
 T = TypeVar("T")
 Argument = str | bytes
@@ -71,7 +72,8 @@ class CommandRequest(Generic[T]):
                     if not is_blocking(self.client):
                         return self._parse(await self._execute())
                     if self.node is not None:
-                        return self._parse(await call_node(self.client, self.node, self._execute_sync))
+                        reply = await call_node(self.client, self.node, self._execute_sync, is_connected)
+                        return self._parse(reply)
                     return self._parse(await in_thread(self._execute_sync, lambda reply: None))
             except Exception as error:
                 failures.append(error)

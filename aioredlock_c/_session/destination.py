@@ -41,13 +41,13 @@ class Lookup:
         if (endpoint := self._session.endpoint) is not None:
             self._session._lookup_answered(self._number, same_server=endpoint in endpoints)
 
-    async def name_has_moved(self, link: Link) -> bool:
-        """Tell whether a later lookup has shown that the host name no longer leads to this attempt's server."""
+    async def address_has_moved(self, link: Link) -> bool:
+        """Tell whether a later lookup has shown that the address no longer leads to this attempt's server."""
         number, endpoints = self._session.route.latest_lookup
         if number <= self._number or not self.is_answered or link.endpoint in endpoints:
             return False
         name = link.address
-        return name is not None and is_host_name(name[0]) and not await _still_lists(name, link.endpoint)
+        return not (name is not None and is_host_name(name[0]) and await _still_lists(name, link.endpoint))
 
 
 async def _still_lists(name: Address, endpoint: Endpoint | None) -> bool:

@@ -80,7 +80,7 @@ async def renew_while_blocked(session: CoreSession) -> None:
         link = await route.connect(lookup.answer, **route.cached_credentials)
         with contextlib.ExitStack() as unless_current:
             unless_current.callback(link.transport.abort)
-            if not await lookup.name_has_moved(link):
+            if not await lookup.address_has_moved(link):
                 unless_current.pop_all()
                 return link
         return await route.connect(Lookup(session, by_loop=False).answer, **route.cached_credentials)

@@ -14,17 +14,18 @@ import redis
 import redis.asyncio
 from redis.crc import key_slot
 from support.client_kinds import close
-from support.clusters import OPTIONS, call, running_cluster
+from support.clusters import OPTIONS, SLOTS, call, running_cluster
 from support.servers import HOST, running_server
 from support.waiting import HANG_TIMEOUT, aeventually, eventually
 
-from aioredlock_c import Lock, Semaphore, aclose, protect_locks, stats, sync
+from aioredlock_c import Lock, Semaphore, _core, aclose, protect_locks, stats, sync
+from aioredlock_c._compat.event_loop import jitter
 from aioredlock_c._primitives.semaphore import board
 from aioredlock_c._queries import request
 
 pytestmark = pytest.mark.slow
 
-FIRST, SECOND = "{b}", "{c}"  # hash tags from the middle of the first two shards
+FIRST, ALSO_FIRST, SECOND = "{b}", "{f}", "{c}"  # hash tags from the middle of the first two shards
 SLOT = key_slot(SECOND.encode())
 
 
@@ -193,6 +194,8 @@ async def test_a_protected_holder_leaves_a_demoted_primary(site):
         protect_locks(client, replicas=0, grace=9)
     locks = site.locks(FIRST)
     assert all(await both(locks, "acquire"))
+    await site.lock_on(site.first, ALSO_FIRST)  # the latest key must not take the session to another shard
+    await asyncio.to_thread(site.move, [key_slot(ALSO_FIRST.encode())], site.first, site.second)
     await asyncio.to_thread(site.fail_over)
     await renewed(locks)
     await both(locks, "release")
@@ -252,14 +255,16 @@ async def test_threads_level_off_while_the_cluster_is_frozen(site, monkeypatch):
     before, failures, suspend = threads_in_client(), [], board.Board.suspend
     with monkeypatch.context() as patch:
         patch.setattr(board.Board, "suspend", lambda self: failures.append(suspend(self)))
-        for module, name in (board, "BOARD_TIMEOUT"), (board, "SUSPENSION"), (request, "RETRY_TIMEOUT"):
-            patch.setattr(module, name, 0.05)
+        shorten_board_timeouts(patch)
         for server in site.cluster.servers:
             server.process.send_signal(signal.SIGSTOP)
         using = asyncio.create_task(asyncio.to_thread(use))
         try:
+            await aeventually(lambda: any(each._connecting for each in _core._sessions()), HANG_TIMEOUT)
+            level = threads_in_client()
+            failures.clear()
             await aeventually(lambda: len(failures) >= 15, HANG_TIMEOUT)
-            assert threads_in_client() - before <= 15
+            assert threads_in_client() - level <= 15
         finally:
             for server in site.cluster.servers:
                 server.process.send_signal(signal.SIGCONT)
@@ -267,7 +272,52 @@ async def test_threads_level_off_while_the_cluster_is_frozen(site, monkeypatch):
     await aeventually(lambda: threads_in_client() <= before)
 
 
+@on_site
+async def test_dead_pooled_connections_do_not_block_a_node_that_serves_locks(site, monkeypatch):
+    over, calls, execute = threading.Event(), [], request.VerbatimRequest._execute_sync
+
+    def hang_at_first(self):
+        calls.append(self)
+        return over.wait() if len(calls) <= 12 else execute(self)
+
+    await site.connect()
+    semaphore = sync.Semaphore(site.clients[1], f"{SECOND}permits", 12)
+    monkeypatch.setattr(request.VerbatimRequest, "_execute_sync", hang_at_first)
+    shorten_board_timeouts(monkeypatch)
+    try:
+        with semaphore:
+            await aeventually(lambda: len(calls) > 12, HANG_TIMEOUT)
+    finally:
+        over.set()
+
+
+def shorten_board_timeouts(patch):
+    for module, name in (board, "BOARD_TIMEOUT"), (board, "SUSPENSION"), (request, "RETRY_TIMEOUT"):
+        patch.setattr(module, name, 0.05)
+
+
 # ---- nodes that come and go ----
+
+
+@pytest.mark.mutual_exclusion
+@on_site
+async def test_a_former_replica_does_not_lead_locks_to_another_cluster(site, monkeypatch):
+    foreign = site.cluster.replica
+    call(site.first, "SET", FIRST, "a replica is listed only once it has received data")
+    eventually(lambda: str(foreign.port) in str(call(site.first, "CLUSTER SLOTS")), HANG_TIMEOUT)
+    await site.connect(dynamic_startup_nodes=False)
+    await site.lock_on(site.second, SECOND)
+    for server in site.cluster.primaries:
+        with contextlib.suppress(redis.ResponseError):  # it has learned that from another node
+            call(server, "CLUSTER FORGET", call(foreign, "CLUSTER MYID"))
+    call(foreign, "CLUSTER RESET", "HARD")
+    call(foreign, "CLUSTER ADDSLOTS", *range(SLOTS))
+    site.settle(foreign)
+    monkeypatch.setattr(
+        jitter, "shuffle", lambda nodes: nodes.sort(key=lambda each: str(foreign.port) not in str(each))
+    )
+    call(site.second, *"CLIENT KILL TYPE pubsub".split())
+    await site.lock_on(site.second, SECOND)
 
 
 @pytest.mark.parametrize("stops", [False, True])
@@ -298,7 +348,7 @@ async def test_an_idle_connection_leaves_a_removed_former_primary(site):
     site.fail_over()
     await site.lock_on(site.cluster.replica, FIRST)
     site.remove(site.first)
-    await site.lock_on(site.cluster.replica, "{f}")  # another slot of that shard
+    await site.lock_on(site.cluster.replica, ALSO_FIRST)
 
 
 @on_site
@@ -336,7 +386,7 @@ async def test_a_protected_semaphore_raises_the_clients_error_during_a_migration
         pass
     site.cluster.begin_move(SLOT, site.third)
     with pytest.raises(redis.exceptions.AskError) as raised:
-        async with Semaphore(site.clients[0], f"{SECOND}permits", 12, blocking_timeout=5):
+        async with Semaphore(site.clients[0], f"{SECOND}permits", 12, blocking_timeout=0):
             pass
     assert raised.value.port == site.third.port
 

@@ -149,6 +149,29 @@ async def test_sentinel_names_another_primary(form, proxies, key):
         await close(client)
 
 
+@in_form
+async def test_only_an_override_of_discover_master_knows_the_primary(form, proxies, key):
+    old, new, _ = proxies
+    primary = old
+
+    class Directory((redis if form.threaded else redis.asyncio).Sentinel):
+        discover_master = form.function(lambda self, name: (primary.host, primary.port))
+
+    client = Directory([]).master_for(NAME, socket_timeout=50)
+    old.resume()
+    await start_locking(form, client, key)  # a first connection would also call the override to verify it
+    old.cut()
+    await aeventually(lambda: not old.live)
+    old.requests.clear()
+    old.pause()
+    locking = start_locking(form, client, key)
+    await aeventually(lambda: old.live)
+    primary = new
+    await aeventually(lambda: new.live)
+    await assert_new_server_wins(locking, old, new)
+    await close(client)
+
+
 def test_an_override_of_discover_master_ends_while_the_sentinels_are_silent(proxies, key):
     """Nothing else would end the thread that each attempt starts for it."""
     has_ended = threading.Event()
