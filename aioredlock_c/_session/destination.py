@@ -17,7 +17,7 @@ from .._transport.cluster import NodeRoute
 from .._transport.resp import Link
 
 CONFIRMING_LOOKUPS = 20  # of a host name that seems to have moved; it may list one of its addresses at a time
-SLOT_CHECK_INTERVAL = 1.0  # seconds between the checks that error replies cause, for all sessions of a client
+SLOT_CHECK_INTERVAL = 1.0  # seconds between the checks in the background, for all sessions of a client
 
 
 class Lookup:
@@ -65,7 +65,7 @@ async def _still_lists(name: Address, endpoint: Endpoint | None) -> bool:
 
 
 class SlotChecks:
-    """Checks a cluster's slots after a reply that suggests other primaries. A replaced node keeps its connections open.
+    """Checks a cluster's slots when its primaries are in doubt. A replaced node keeps its connections open.
 
     Args:
         adopt: Cancels a task when the session closes.
@@ -76,9 +76,10 @@ class SlotChecks:
         self._waiting: asyncio.Task[None] | None = None  # the task of a check that has not begun
         self._doubted_at = 0.0  # by clock.monotonic()
 
-    def on_error_reply(self, reply: object, loop: asyncio.AbstractEventLoop) -> None:
+    def consider(self, loop: asyncio.AbstractEventLoop, reply: object = None) -> None:
+        """Schedule a check if an error reply or a new connection gives a reason."""
         route = self._route
-        if isinstance(route, NodeRoute) and route.suggests_other_primaries(str(reply)):
+        if isinstance(route, NodeRoute) and route.doubts_primaries(str(reply)):
             self._doubted_at = clock.monotonic()
             if self._waiting is None or self._waiting.done():
                 self._waiting = start_task(loop, self._check(route))

@@ -161,6 +161,21 @@ async def test_a_loop_follows_a_failover_that_another_loop_has_found(site):
 
 
 @on_site
+async def test_an_idle_connection_follows_a_failover_that_the_client_has_found(site):
+    def lock_connections():
+        return [each for each in site.first.admin().client_list() if each["cmd"].startswith("eval")]
+
+    site.forbid_channels()
+    await site.connect()
+    await site.lock_on(site.first, FIRST)
+    site.fail_over()
+    assert lock_connections()
+    await both([client.nodes_manager for client in site.clients], "initialize")
+    await site.lock_on(site.cluster.replica, FIRST)
+    await aeventually(lambda: not lock_connections())
+
+
+@on_site
 async def test_an_attempt_to_the_former_primary_does_not_win(site):
     old, new = site.first, site.cluster.replica
 
