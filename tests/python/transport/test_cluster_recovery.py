@@ -93,6 +93,12 @@ class Site:
                 call(server, "CLUSTER FORGET", call(node, "CLUSTER MYID"))
         call(node, "CLUSTER RESET")
 
+    def list_replica(self):
+        """Make CLUSTER SLOTS show the replica, which it does once the replica has reported receiving data."""
+        call(self.first, "SET", FIRST, "data")
+        port = str(self.cluster.replica.port)
+        eventually(lambda: port in str(call(self.first, "CLUSTER SLOTS")), HANG_TIMEOUT)
+
     def fail_over(self):
         self.cluster.take_over(self.cluster.replica)
         self.settle()
@@ -200,17 +206,19 @@ async def test_an_attempt_to_the_former_primary_does_not_win(site):
     await locking
 
 
+@pytest.mark.parametrize("migrated", ["latest lock", "term key"])
 @on_site
-async def test_a_protected_holder_leaves_a_demoted_primary(site):
-    """A redirected renewal does not count for such a lock."""
+async def test_a_protected_holder_leaves_a_demoted_primary(site, migrated):
+    """A redirected renewal does not count for such a lock, so its session must not follow a key to another shard."""
     site.forbid_channels()
     await site.connect()
     for client in site.clients:
         protect_locks(client, replicas=0, grace=9)
     locks = site.locks(FIRST)
     assert all(await both(locks, "acquire"))
-    await site.lock_on(site.first, ALSO_FIRST)  # the latest key must not take the session to another shard
-    await asyncio.to_thread(site.move, [key_slot(ALSO_FIRST.encode())], site.first, site.second)
+    await site.lock_on(site.first, ALSO_FIRST)
+    key = site.first.admin().keys("*arl-term*")[0] if migrated == "term key" else ALSO_FIRST
+    await asyncio.to_thread(site.move, [key_slot(key.encode())], site.first, site.second)
     await asyncio.to_thread(site.fail_over)
     await renewed(locks)
     await both(locks, "release")
@@ -247,6 +255,22 @@ async def test_locks_do_not_need_calls_of_the_client_that_never_return(site, mon
         assert len(calls) <= len(threads.get_nodes()) + 1
     finally:
         over.set()
+
+
+@on_site
+async def test_the_frozen_primary_of_the_only_shard_is_replaced(site):
+    replica = site.cluster.replica
+    for node in site.second, site.third:
+        slots = site.cluster.slots(node)
+        site.remove(node)
+        call(site.first, "CLUSTER ADDSLOTS", *slots)
+    site.settle()
+    site.list_replica()
+    await site.connect(socket_timeout=None, dynamic_startup_nodes=False)
+    await site.lock_on(site.first, FIRST)
+    site.first.process.send_signal(signal.SIGSTOP)
+    site.replace_first()
+    await site.lock_on(replica, FIRST)
 
 
 @on_site
@@ -318,8 +342,7 @@ def shorten_board_timeouts(patch):
 @on_site
 async def test_a_former_replica_does_not_lead_locks_to_another_cluster(site, monkeypatch):
     foreign = site.cluster.replica
-    call(site.first, "SET", FIRST, "a replica is listed only once it has received data")
-    eventually(lambda: str(foreign.port) in str(call(site.first, "CLUSTER SLOTS")), HANG_TIMEOUT)
+    site.list_replica()
     await site.connect(dynamic_startup_nodes=False)
     await site.lock_on(site.second, SECOND)
     for server in site.cluster.primaries:
