@@ -82,13 +82,13 @@ class SlotChecks:
         if isinstance(route, NodeRoute) and route.doubts_primaries(str(reply)):
             self._doubted_at = clock.monotonic()
             if self._waiting is None or self._waiting.done():
-                self._waiting = start_task(loop, self._check(route))
+                self._waiting = start_task(loop, self._check(route, is_new_connection=reply is None))
                 self._adopt(self._waiting)
 
-    async def _check(self, route: NodeRoute) -> None:
+    async def _check(self, route: NodeRoute, is_new_connection: bool) -> None:
         while route.slots_checked_at <= self._doubted_at:  # otherwise another session has checked
             delay = route.slots_checked_at + SLOT_CHECK_INTERVAL - clock.monotonic()
             if delay <= 0:
                 self._waiting = None  # the next check must not wait for an unresponsive node
-                return await route.check_slots()
+                return await route.check_slots(ask_own_node=is_new_connection)
             await clock.sleep(delay)

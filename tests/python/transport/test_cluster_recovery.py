@@ -93,6 +93,14 @@ class Site:
                 call(server, "CLUSTER FORGET", call(node, "CLUSTER MYID"))
         call(node, "CLUSTER RESET")
 
+    def keep_one_shard(self):
+        for node in self.second, self.third:
+            slots = self.cluster.slots(node)
+            self.remove(node)
+            call(self.first, "CLUSTER ADDSLOTS", *slots)
+        self.settle()
+        self.list_replica()
+
     def list_replica(self):
         """Make CLUSTER SLOTS show the replica, which it does once the replica has reported receiving data."""
         call(self.first, "SET", FIRST, "data")
@@ -206,6 +214,7 @@ async def test_an_attempt_to_the_former_primary_does_not_win(site):
     await locking
 
 
+@pytest.mark.wall_clock
 @pytest.mark.parametrize("migrated", ["latest lock", "term key"])
 @on_site
 async def test_a_protected_holder_leaves_a_demoted_primary(site, migrated):
@@ -260,17 +269,29 @@ async def test_locks_do_not_need_calls_of_the_client_that_never_return(site, mon
 @on_site
 async def test_the_frozen_primary_of_the_only_shard_is_replaced(site):
     replica = site.cluster.replica
-    for node in site.second, site.third:
-        slots = site.cluster.slots(node)
-        site.remove(node)
-        call(site.first, "CLUSTER ADDSLOTS", *slots)
-    site.settle()
-    site.list_replica()
+    site.keep_one_shard()
     await site.connect(socket_timeout=None, dynamic_startup_nodes=False)
     await site.lock_on(site.first, FIRST)
     site.first.process.send_signal(signal.SIGSTOP)
     site.replace_first()
     await site.lock_on(replica, FIRST)
+
+
+@pytest.mark.mutual_exclusion
+@on_site
+async def test_a_former_primary_that_knows_nothing_does_not_get_locks_back(site):
+    old, new = site.first, site.cluster.replica
+    site.keep_one_shard()
+    site.clients = [
+        each.RedisCluster(HOST, new.port, dynamic_startup_nodes=False) for each in (redis.asyncio, redis)
+    ]
+    await site.lock_on(old, FIRST)
+    call(old, "CLUSTER FORGET", call(new, "CLUSTER MYID"))  # like a partition between the nodes
+    site.replace_first()
+    await both([client.nodes_manager for client in site.clients], "initialize")
+    await site.lock_on(new, FIRST)
+    await aeventually(lambda: not call(old, "PUBSUB SHARDCHANNELS"))
+    await site.lock_on(new, FIRST)
 
 
 @on_site
@@ -438,9 +459,7 @@ async def test_a_slot_without_an_owner_causes_one_query_a_second(site):
     await site.lock_on(site.second, SECOND)
     for server in site.cluster.servers:
         call(server, "CONFIG SET", "cluster-require-full-coverage", "no")
-    for server in site.second, site.first, site.third, site.cluster.replica:
-        with contextlib.suppress(redis.ResponseError):  # it has learned that from another node
-            call(server, "CLUSTER DELSLOTS", SLOT)
+    call(site.second, "CLUSTER DELSLOTS", SLOT)
     before, began = site.slot_queries(), time.monotonic()
     locks = [site.locks(f"{SECOND}{number}", blocking_timeout=3)[0] for number in range(10)]
     for error in await asyncio.gather(*(lock.acquire() for lock in locks), return_exceptions=True):

@@ -21,7 +21,7 @@ from support.sentinels import NAME, SUBSCRIBED
 from support.servers import HOST
 from support.waiting import HANG_TIMEOUT, aeventually, eventually
 
-from aioredlock_c import Lock, sync
+from aioredlock_c import Lock, _core, sync
 from aioredlock_c._session.connector import Connector
 from aioredlock_c._transport.base import Route
 from aioredlock_c._transport.resp import packed
@@ -101,9 +101,10 @@ async def test_a_name_that_lists_one_address_at_a_time_has_not_moved(
     resolve_to(*(f"127.0.0.{number + 1}" for number in range(addresses)))
     locking = start_locking(form, form.client(host=HOST_NAME, port=first.port, socket_timeout=50), key)
     await aeventually(lambda: second.live)
+    first.refuse()  # so only the first connection can succeed
     first.resume()
     await locking
-    assert first.opened == 1
+    assert first.of("TRY")
 
 
 def test_the_watchdog_thread_follows_a_host_name(proxies, resolve_to, key, monkeypatch):
@@ -161,7 +162,7 @@ async def test_only_an_override_of_discover_master_knows_the_primary(form, proxi
     old.resume()
     await start_locking(form, client, key)  # a first connection would also call the override to verify it
     old.cut()
-    await aeventually(lambda: not old.live)
+    await aeventually(lambda: not old.live and not any(each._link for each in _core._sessions()))
     old.requests.clear()
     old.pause()
     locking = start_locking(form, client, key)
