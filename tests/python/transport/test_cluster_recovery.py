@@ -450,6 +450,22 @@ async def test_a_protected_semaphore_raises_the_clients_error_during_a_migration
     assert raised.value.port == site.third.port
 
 
+@on_site
+async def test_a_skipped_waiter_does_not_cost_later_ones_the_queue(site):
+    await site.connect()
+    for _ in range(3):
+        waiters = site.locks(SECOND)
+        for lock in waiters:
+            call(site.second, "SET", lock.name, "00000000-0000-8001-8000-000000000000")  # it serves the queue
+        waiting = both(waiters, "acquire")
+        try:
+            await aeventually(lambda: all(stats(client)["queued_now"] for client in site.clients))
+        finally:
+            call(site.second, "FLUSHALL")
+        assert all(await waiting)
+        await both(waiters, "release")
+
+
 # ---- what must cost nothing ----
 
 
