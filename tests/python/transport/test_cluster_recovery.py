@@ -22,6 +22,7 @@ from aioredlock_c import Lock, Semaphore, _core, aclose, protect_locks, stats, s
 from aioredlock_c._compat.event_loop import jitter
 from aioredlock_c._primitives.semaphore import board
 from aioredlock_c._queries import request
+from aioredlock_c._transport.slot_map import slot_map_of
 
 pytestmark = pytest.mark.slow
 
@@ -292,6 +293,20 @@ async def test_a_former_primary_that_knows_nothing_does_not_get_locks_back(site)
     await site.lock_on(new, FIRST)
     await aeventually(lambda: not call(old, "PUBSUB SHARDCHANNELS"))
     await site.lock_on(new, FIRST)
+
+
+def test_a_former_primary_cannot_confirm_itself(site):
+    """A client that reloads its map from an isolated former primary leads a new connection there."""
+    old, new = (HOST, site.first.port), (HOST, site.cluster.replica.port)
+    with redis.RedisCluster(*old) as client:
+        slot_map = slot_map_of(client)
+        with sync.Lock(client, FIRST):
+            pass
+        assert slot_map.sources(client, old, own_has_replied=True)[0] == old
+        site.fail_over()
+        with sync.Lock(client, FIRST):
+            eventually(lambda: new in slot_map.primaries)
+        assert slot_map.sources(client, old, own_has_replied=True)[0] != old
 
 
 @on_site
