@@ -13,13 +13,13 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from support.released import EXPORTS, ROOT
+from support.released import ROOT
 from support.servers import found_binaries
 
 from chaos.failover.scenario import SCENARIOS, Run
 from chaos.failover.topologies import ScenarioError
 from chaos.plan import seed_of_commit
-from chaos.releases import Version, built_releases
+from chaos.releases import MIXED_RELEASES, Version, built_releases
 
 DEFAULT_RELEASE = "6e18bed"
 
@@ -61,7 +61,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m chaos.failover", description=__doc__)
     parser.add_argument("--only", choices=SCENARIOS, help="run one scenario")
     parser.add_argument("--all", action="store_true", help="use every server, with and without TLS")
-    parser.add_argument("--mixed", action="store_true", help=f"use the releases {', '.join(EXPORTS)}")
+    parser.add_argument("--mixed", action="store_true", help=f"use the releases {', '.join(MIXED_RELEASES)}")
     parser.add_argument(
         "--seed",
         type=int,
@@ -76,7 +76,7 @@ def main() -> int:
     else:
         print(f"SEED={options.seed}")
         runs = [(name, kinds[n % len(kinds)], n % 2 == 1) for n, name in enumerate(SCENARIOS, options.seed)]
-    with built_releases(EXPORTS if options.mixed else [DEFAULT_RELEASE]) as earlier:
+    with built_releases(MIXED_RELEASES if options.mixed else [DEFAULT_RELEASE]) as earlier:
         results = [passes(name, *rest, earlier) for name, *rest in runs if options.only in (None, name)]
     return 0 if all(results) else 1
 

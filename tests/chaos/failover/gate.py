@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import select
 import socket
 import ssl
 from contextlib import ExitStack, suppress
@@ -18,6 +19,13 @@ EVERYBODY = b""
 def replica_at(port: int) -> bytes:
     """Return the part of a handshake that identifies the replica which announces this port."""
     return b"listening-port\r\n$%d\r\n%d\r\n" % (len(str(port)), port)
+
+
+def _has_left(peer: socket.socket) -> bool:
+    """Tell whether the peer has closed a connection that still has unread data."""
+    poll = select.poll()
+    poll.register(peer, getattr(select, "POLLRDHUP", select.POLLHUP))
+    return bool(poll.poll(0))
 
 
 class Gate(Looped):
@@ -59,6 +67,10 @@ class Gate(Looped):
         tls = self._tls if peer.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE else None
         if tls:  # on a slow machine, a burst of handshakes would time out the established connections
             async with self._admission:
+                # If clients that have given up used their turns, a long line would never serve anybody again.
+                if _has_left(peer):
+                    peer.close()
+                    raise ConnectionAbortedError
                 await asyncio.sleep(HANDSHAKE_INTERVAL)
         reader = asyncio.StreamReader()
         transport, protocol = await self._loop.connect_accepted_socket(
