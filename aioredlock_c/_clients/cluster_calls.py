@@ -10,20 +10,28 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Hashable, Iterator
 
+from .._compat import clock
 from .._compat.threads import in_thread
 from .._core import _fork_generation
 from .._state import PerPool
 from .addresses import Address
 
 MAX_ABANDONED_CALLS = 8  # for each node
+HANG_THRESHOLD = 0.5  # seconds; a call that has been pending for less may merely be concurrent
 
 
 class ClientUnavailableError(Exception):
     """The client is closed, or the same call has not returned yet."""
 
 
+class HangingCallError(ClientUnavailableError):
+    """The same call has been pending for longer than responsive nodes need."""
+
+
 class _ClientCall:
-    has_returned = False
+    def __init__(self) -> None:
+        self.began = clock.monotonic()
+        self.has_returned = False
 
 
 _pending_calls: PerPool[dict[Hashable, _ClientCall]] = PerPool()
@@ -34,8 +42,9 @@ _abandoned_calls: PerPool[dict[Address, list[_ClientCall]]] = PerPool()
 def only_call(client: object, subject: Hashable) -> Iterator[None]:
     """Mark a call as pending during the block. Raises ClientUnavailableError if one about `subject` already is."""
     pending, key = _pending_calls.setdefault(client, {}), (_fork_generation(), subject)
-    if pending.setdefault(key, call := _ClientCall()) is not call:
-        raise ClientUnavailableError
+    first = pending.setdefault(key, call := _ClientCall())
+    if first is not call:
+        raise HangingCallError if call.began - first.began > HANG_THRESHOLD else ClientUnavailableError
     try:
         yield
     finally:

@@ -19,10 +19,11 @@ from support.servers import HOST, running_server
 from support.waiting import HANG_TIMEOUT, aeventually, eventually
 
 from aioredlock_c import Lock, Semaphore, _core, aclose, protect_locks, stats, sync
+from aioredlock_c._clients import cluster_calls
 from aioredlock_c._compat.event_loop import jitter
 from aioredlock_c._primitives.semaphore import board
 from aioredlock_c._queries import request
-from aioredlock_c._transport.slot_map import slot_map_of
+from aioredlock_c._transport.slot_map import address_of, slot_map_of
 
 pytestmark = pytest.mark.slow
 
@@ -392,6 +393,27 @@ async def test_a_former_replica_does_not_lead_locks_to_another_cluster(site, mon
     )
     call(site.second, *"CLIENT KILL TYPE pubsub".split())
     await site.lock_on(site.second, SECOND)
+
+
+@pytest.mark.mutual_exclusion
+@on_site
+async def test_concurrent_checks_do_not_lead_the_only_shard_to_another_cluster(site, monkeypatch):
+    """The second check finds the reload of the first pending, which does not show that the primary has failed."""
+    foreign = HOST, site.cluster.replica.port
+
+    async def query(address):
+        return [[0, SLOTS - 1, foreign]]
+
+    async def check():
+        await slot_map_of(client).check(client, [foreign], query)
+
+    site.keep_one_shard()
+    await site.connect()
+    await site.lock_on(site.first, FIRST)
+    client = site.clients[0]
+    monkeypatch.setattr(cluster_calls, "HANG_THRESHOLD", HANG_TIMEOUT)
+    await asyncio.gather(check(), check(), return_exceptions=True)
+    assert address_of(client, FIRST) == (HOST, site.first.port)
 
 
 @pytest.mark.parametrize("stops", [False, True])
