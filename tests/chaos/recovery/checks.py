@@ -62,7 +62,8 @@ def _excess(usage: Usage, threaded: bool, roles: dict[int, str], max_spare: int)
     if usage.attempts:
         yield f"connection attempts to {usage.attempts}"
     for port in (spare := _spare_connections(usage, roles)):
-        if len(spare) > max_spare or (roles.get(port) != "primary" and port not in usage.known_primaries):
+        is_replaced = roles.get(port) not in ("primary", "drained node")
+        if len(spare) > max_spare or (is_replaced and port not in usage.known_primaries):
             yield f"a spare connection to the {roles.get(port, 'removed server')} {port}"
     for port, count in Counter(usage.pooled).items():
         if count > MAX_POOLED:

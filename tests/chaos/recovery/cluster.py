@@ -32,6 +32,7 @@ class Cluster(Deployment):
 
     def __init__(self, stack: ExitStack, kind: str) -> None:
         self._stack, self._kind = stack, kind
+        self._drained_ports: list[int] = []  # of the primaries whose whole shard was removed
         self.shards = [[self._start(), self._start()] for _ in range(SHARDS)]
         self.tags = [tag for shard in range(SHARDS) for tag in tags_of(shard)]
         self.has_queue = call(self.servers[0], "COMMAND INFO", "SSUBSCRIBE") != [None]
@@ -44,6 +45,9 @@ class Cluster(Deployment):
     def startup_ports(self, spare_for: int | None = None) -> list[int]:
         shards = [0] if spare_for is None else [0, 2 if spare_for == 1 else 1]
         return [self.shards[shard][0].port for shard in shards]
+
+    def roles(self) -> dict[int, str]:
+        return dict.fromkeys(self._drained_ports, "drained node") | super().roles()
 
     def promote(self, replica: Server) -> None:
         repeat_at = now()
@@ -92,6 +96,8 @@ class Cluster(Deployment):
     def remove(self, shard: int, server: Server) -> None:
         """Send the commands of `redis-cli --cluster del-node`, which leave the node running."""
         self.shards[shard].remove(server)
+        if not self.shards[shard]:
+            self._drained_ports.append(server.port)
         for other in self.servers:
             call(other, "CLUSTER FORGET", node_id(server))
         call(server, "CLUSTER RESET", "SOFT")
