@@ -412,8 +412,10 @@ async def test_concurrent_checks_do_not_lead_the_only_shard_to_another_cluster(s
     await site.lock_on(site.first, FIRST)
     client = site.clients[0]
     monkeypatch.setattr(cluster_calls, "HANG_THRESHOLD", HANG_TIMEOUT)
-    await asyncio.gather(check(), check(), return_exceptions=True)
+    first, second = await asyncio.gather(check(), check(), return_exceptions=True)
     assert address_of(client, FIRST) == (HOST, site.first.port)
+    assert first is None
+    assert isinstance(second, cluster_calls.ClientUnavailableError)
 
 
 @pytest.mark.parametrize("stops", [False, True])
