@@ -1,0 +1,67 @@
+"""Calls of a cluster client that have failed during an outage do not prevent later ones."""
+
+import contextlib
+import threading
+
+import pytest
+import redis
+from redis.cluster import ClusterNode
+from support.clusters import OPTIONS, assign_slots, call
+from support.servers import HOST, running_server
+from support.waiting import HANG_TIMEOUT, eventually
+
+from aioredlock_c import sync
+from aioredlock_c._compat.event_loop import timeout
+from aioredlock_c._queries import request
+
+pytestmark = pytest.mark.slow
+
+
+@contextlib.contextmanager
+def cluster_of_one_node(kind):
+    with running_server(kind, *OPTIONS) as node:
+        assign_slots([node])
+        eventually(lambda: "state:ok" in call(node, "CLUSTER INFO"), HANG_TIMEOUT)
+        yield node
+
+
+def test_locks_find_a_cluster_that_returns_at_another_startup_node(any_server):
+    """Only a reload of the client's map leads there, and the reloads during the outage have failed."""
+    with cluster_of_one_node(any_server.kind) as old, cluster_of_one_node(any_server.kind) as new:
+        new.process.kill()
+        new.process.wait()
+        nodes = [ClusterNode(HOST, each.port) for each in (old, new)]
+        with redis.RedisCluster(startup_nodes=nodes, dynamic_startup_nodes=False) as client:
+            with sync.Lock(client, "job"):
+                assert call(old, "EXISTS", "job")
+            old.stop()
+            with pytest.raises(redis.ConnectionError):
+                sync.Lock(client, "job").acquire(blocking_timeout=3)
+            new.restart()
+            with sync.Lock(client, "job", blocking_timeout=HANG_TIMEOUT):
+                assert call(new, "EXISTS", "job")
+
+
+def test_a_node_is_queried_again_after_its_hanging_calls_have_failed(any_server, monkeypatch):
+    """No lock connection is open, so nothing else shows that the node is back."""
+    may_fail, hanging = threading.Event(), []
+
+    def hang_and_fail(self):
+        hanging.append(self)
+        may_fail.wait()
+        hanging.remove(self)
+        raise redis.ConnectionError
+
+    with cluster_of_one_node(any_server.kind) as node, redis.RedisCluster(HOST, node.port) as client:
+        semaphore = sync.Semaphore(client, "permits", 50)
+        with monkeypatch.context() as patch:
+            patch.setattr(request.VerbatimRequest, "_execute_sync", hang_and_fail)
+            patch.setattr(request, "timeout", lambda seconds: timeout(0.05))
+            try:
+                for _ in range(12):  # more than may hang at a time
+                    with pytest.raises(redis.TimeoutError):
+                        semaphore.locked()
+            finally:
+                may_fail.set()
+        eventually(lambda: not hanging)
+        assert not semaphore.locked()
