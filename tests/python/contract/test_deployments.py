@@ -68,6 +68,7 @@ def test_cluster_with_documented_acl_permissions(any_server):
         for node in cluster.servers:
             call(node, "CONFIG SET", "cluster-node-timeout", 60_000)  # no failover on a busy machine
             create_documented_user(node, cluster=True)
+            call(node, "ACL SETUSER", "locks", "-info")  # locks do not need it, only redis-py before 5.0.8
         port = cluster.primaries[0].port
         check_all(
             *cluster.primaries,
