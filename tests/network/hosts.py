@@ -4,11 +4,14 @@ The bridge has a namespace too, so no host has a route out and the system's own 
 no name and exists only while its processes run. The kernel kills those when the test process exits, so even a crash
 leaves neither behind.
 
+`Loopback` is a single namespace that the test process enters itself, together with its servers and clients.
+
 As a script, this file prints why the system cannot create such a network, or nothing if it can.
 """
 
 from __future__ import annotations
 
+import ctypes
 import itertools
 import os
 import shutil
@@ -34,6 +37,16 @@ table bridge faults {{
     }}
 }}
 """
+LOOPBACK_RULES = """
+table ip faults {
+    set blocked { type ipv4_addr; }
+    chain input {
+        type filter hook input priority 0;
+        ip saddr 127.0.0.1 ip daddr @blocked drop
+        ip saddr @blocked ip daddr 127.0.0.1 drop
+    }
+}
+"""
 
 
 class NetworkError(Exception):
@@ -44,6 +57,10 @@ class Namespace:
     """A network namespace and the processes in it."""
 
     def __init__(self) -> None:
+        if sys.platform != "linux" or os.geteuid() != 0:
+            raise NetworkError("network namespaces need Linux and root")
+        if missing := [program for program in PROGRAMS if not shutil.which(program)]:
+            raise NetworkError(f"{', '.join(missing)} not found: install iproute2, nftables and util-linux")
         # This process keeps the namespace alive. It is still in the system's namespace until it has printed its line.
         command = [*KILLED_WITH_PARENT, "unshare", "--net", "sh", "-c", "echo ready && exec cat"]
         pipe = subprocess.PIPE
@@ -86,10 +103,6 @@ class Network:
     """A bridge and its hosts. `close()` kills all their processes."""
 
     def __init__(self) -> None:
-        if sys.platform != "linux" or os.geteuid() != 0:
-            raise NetworkError("network namespaces need Linux and root")
-        if missing := [program for program in PROGRAMS if not shutil.which(program)]:
-            raise NetworkError(f"{', '.join(missing)} not found: install iproute2, nftables and util-linux")
         self._numbers = itertools.count(1)
         with ExitStack() as namespaces:
             self._switch = namespaces.enter_context(closing(Namespace()))
@@ -130,9 +143,34 @@ class Network:
         self._namespaces.close()
 
 
-if __name__ == "__main__":
+class Loopback(Namespace):
+    """A namespace with only the addresses 127.0.0.0/8. Clients connect from 127.0.0.1 unless they bind another one."""
+
+    def enter(self) -> None:
+        """Move the calling thread into the namespace for good, with all threads and processes that it starts later."""
+        self.run("ip link set lo up")
+        self.run("nft --file -", stdin=LOOPBACK_RULES)
+        with open(f"/proc/{self.pid}/ns/net") as namespace:
+            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):  # os.setns needs Python 3.12
+                raise NetworkError(f"cannot enter a network namespace: {os.strerror(ctypes.get_errno())}")
+
+    def block(self, address: str) -> None:
+        """Drop all packets between an address and 127.0.0.1."""
+        self.run(f"nft add element ip faults blocked {{ {address} }}")
+
+    def unblock(self, address: str) -> None:
+        self.run(f"nft delete element ip faults blocked {{ {address} }}")
+
+
+def find_obstacle() -> str:
+    """Return why the system cannot create these networks, or an empty string if it can."""
     try:
         with closing(Network()) as network:
             network.add_host()
     except NetworkError as error:
-        print(str(error).splitlines()[0])
+        return str(error).splitlines()[0]
+    return ""
+
+
+if __name__ == "__main__" and (obstacle := find_obstacle()):
+    print(obstacle)

@@ -14,12 +14,14 @@ from contract.subjects import KINDS
 import aioredlock_c.sync
 from aioredlock_c._keys import queue_key
 from chaos.clock import now
+from chaos.recovery.clients import Address
 from chaos.recovery.remote import Client, ClientError
 from chaos.recovery.usage import Usage
 
 LIMIT = 60.0  # seconds for each check; far more than a recovery or a lease takes on a busy machine
 QUEUE_TIMEOUT = 2.0  # seconds for a waiter to join the queue, until the next waiter is tried
 POLL_INTERVAL = 0.05  # seconds between two looks at the queue
+STEADY_ACQUIRES = 240  # of each client, divided among the hash tags
 MAX_THREADS = 3  # the main, watchdog and rescue threads; a synchronous client adds the I/O thread
 MAX_POOLED = 32  # free connections to one server; no client has that many callers at once
 
@@ -48,29 +50,38 @@ def check_queue(client: Client, rival, tag: str) -> None:
             raise ClientError(f"still polls for locks with the tag {tag} after {LIMIT:.0f} s")
 
 
-def _spare_connections(usage: Usage, roles: dict[int, str]) -> list[int]:
-    """Return the ports of the connections beyond one for each primary and one to a sentinel."""
-    needed = [port for port, role in roles.items() if role == "primary"]
-    needed += [port for port in usage.connections if roles.get(port) == "sentinel"][:1]
+def check_steadiness(client: Client) -> None:
+    """A client that has recovered must not fail again. The other checks retry, so they miss occasional errors."""
+    call = client.call("lock_repeatedly", STEADY_ACQUIRES)
+    if errors := result_of(call, f"did not finish {STEADY_ACQUIRES} acquires"):
+        raise ClientError(
+            f"failed {len(errors)} of {STEADY_ACQUIRES} acquires after its recovery: {errors[0]}"
+        )
+
+
+def _spare_connections(usage: Usage, roles: dict[Address, str]) -> list[Address]:
+    """Return the addresses of the connections beyond one for each primary and one to a sentinel."""
+    needed = [address for address, role in roles.items() if role == "primary"]
+    needed += [address for address in usage.connections if roles.get(address) == "sentinel"][:1]
     return list((Counter(usage.connections) - Counter(needed)).elements())
 
 
-def _excess(usage: Usage, threaded: bool, roles: dict[int, str], max_spare: int) -> Iterator[str]:
+def _excess(usage: Usage, threaded: bool, roles: dict[Address, str], max_spare: int) -> Iterator[str]:
     """Describe what a client without locks uses beyond its needs."""
     if usage.threads > MAX_THREADS + threaded:
         yield f"{usage.threads} threads"
     if usage.attempts:
         yield f"connection attempts to {usage.attempts}"
-    for port in (spare := _spare_connections(usage, roles)):
-        is_replaced = roles.get(port) not in ("primary", "drained node")
-        if len(spare) > max_spare or (is_replaced and port not in usage.known_primaries):
-            yield f"a spare connection to the {roles.get(port, 'removed server')} {port}"
-    for port, count in Counter(usage.pooled).items():
+    for address in (spare := _spare_connections(usage, roles)):
+        is_replaced = roles.get(address) not in ("primary", "drained node")
+        if len(spare) > max_spare or (is_replaced and address not in usage.known_primaries):
+            yield f"a spare connection to the {roles.get(address, 'removed server')} {address}"
+    for address, count in Counter(usage.pooled).items():
         if count > MAX_POOLED:
-            yield f"{count} pooled connections to {port}"
+            yield f"{count} pooled connections to {address}"
 
 
-def check_usage(client: Client, roles: dict[int, str], max_spare: int) -> bool:
+def check_usage(client: Client, roles: dict[Address, str], max_spare: int) -> bool:
     """The client's threads and connections must return to normal. Return whether that needed the idle timeout.
 
     Until then, `max_spare` unused connections may stay, except on a server that the client knows to be replaced.

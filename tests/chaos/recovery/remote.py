@@ -7,6 +7,7 @@ import gc
 import logging
 import multiprocessing
 import os
+import socket
 import sys
 import threading
 import traceback
@@ -19,7 +20,8 @@ import redis
 
 import aioredlock_c
 from chaos.recovery.clients import Profile
-from chaos.recovery.worker import Worker
+from chaos.recovery.names import Names
+from chaos.recovery.worker import Worker, in_thread
 
 # Importing everything again in each process would take more CPU time than the rest of a round.
 _processes = multiprocessing.get_context("forkserver")
@@ -56,29 +58,34 @@ async def _serve(pipe: Connection, worker: Worker) -> None:
         except (EOFError, OSError):  # the controller has exited
             os._exit(0)
 
-    tasks = []
-    asyncio.get_running_loop().add_reader(pipe, receive)
+    async def getaddrinfo(*arguments, **hints) -> list[tuple]:
+        return await in_thread(lambda: socket.getaddrinfo(*arguments, **hints))
+
+    tasks, loop = [], asyncio.get_running_loop()
+    loop.getaddrinfo = getaddrinfo  # the threads of the loop's own pool would count as the package's
+    loop.add_reader(pipe, receive)
     await asyncio.Event().wait()
 
 
-def _main(pipe: Connection, profile: Profile, tags: list[str], seed: str, folder: Path) -> None:
+def _main(pipe: Connection, profile: Profile, tags: list[str], seed: str, folder: Path, names: Names) -> None:
     gc.freeze()  # collections then skip the imported modules
     with (folder / f"{profile}.log").open("w") as log:
         os.dup2(log.fileno(), 2)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
+    names.install()
     asyncio.run(_serve(pipe, Worker(profile, tags, seed, folder)))
 
 
 class Client:
     """The controller's end of a worker."""
 
-    def __init__(self, profile: Profile, tags: list[str], seed: str, folder: Path) -> None:
+    def __init__(self, profile: Profile, tags: list[str], seed: str, folder: Path, names: Names) -> None:
         self.profile = profile
         self._calls: list[Future] = []
         self._sending = threading.Lock()
         self._pipe, other_end = _processes.Pipe()
         self._process = _processes.Process(
-            target=_main, args=(other_end, profile, tags, seed, folder), daemon=True
+            target=_main, args=(other_end, profile, tags, seed, folder, names), daemon=True
         )
         with other_end:
             self._process.start()

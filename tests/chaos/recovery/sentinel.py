@@ -2,65 +2,90 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
-
 from support.clusters import call
-from support.sentinels import NAME, watched_master
-from support.servers import HOST, Server
+from support.sentinels import NAME, Watched
+from support.servers import Server
 
 from chaos.failover.topologies import wait_for
-from chaos.recovery.clients import tags_of
+from chaos.recovery.clients import Address
 from chaos.recovery.deployment import DETECTION_MS, OPTIONS, Deployment, is_primary, replication
+from chaos.recovery.sites import Site
 
 FAILOVER_TIMEOUT_MS = 6000  # for a promotion; an election without a winner is repeated after twice this time
+CONFIG = f"""
+sentinel monitor {NAME} %s %d 2
+sentinel down-after-milliseconds {NAME} {DETECTION_MS}
+sentinel failover-timeout {NAME} {FAILOVER_TIMEOUT_MS}
+"""
+
+
+def _address(state: dict) -> Address:
+    return state["ip"], state["port"]
 
 
 class Sentinels(Deployment):
-    """`stack` stops the servers."""
+    """The sentinels report IP addresses in every shape."""
 
     service = NAME
+    shard_counts = (1,)
 
-    def __init__(self, stack: ExitStack, kind: str) -> None:
-        self._watched = stack.enter_context(watched_master(kind, *OPTIONS))
-        self.sentinels = self._watched.sentinels
-        self.shards, self.tags = [list(self._watched.servers)], tags_of(0)
-        for sentinel in self.sentinels:
-            call(sentinel, "SENTINEL SET", NAME, "down-after-milliseconds", DETECTION_MS)
-            call(sentinel, "SENTINEL SET", NAME, "failover-timeout", FAILOVER_TIMEOUT_MS)
+    def __init__(self, site: Site) -> None:
+        super().__init__(site)
+        self.shards = [[site.start("--repl-diskless-sync-delay", "0", *OPTIONS) for _ in range(3)]]
+        self._follow(primary := self.servers[0])
+        # A sentinel that does not find the replicas at its start looks again only ten seconds later.
+        wait_for("the replicas are connected", self._broken_replication)
+        config = CONFIG % primary.address
+        if site.password:
+            config += f"sentinel auth-pass {NAME} {site.password}\n"
+        self.sentinels = [site.start("--sentinel", config=config) for _ in range(3)]
+        self.wait_until_healthy()
 
-    def startup_ports(self, spare_for: int | None = None) -> list[int]:
-        return [sentinel.port for sentinel in self.sentinels]
-
-    def roles(self) -> dict[int, str]:
-        return super().roles() | {sentinel.port: "sentinel" for sentinel in self.sentinels}
+    def roles(self) -> dict[Address, str]:
+        return super().roles() | {sentinel.address: "sentinel" for sentinel in self.sentinels}
 
     def promote(self, replica: Server) -> None:
         def is_preferred() -> bool:
             known = self.sentinels[0].admin().sentinel_slaves(NAME)
             preferred = [each for each in known if each["slave-priority"] == 1]
-            states = [(each["port"], each["flags"], each["master-link-status"]) for each in preferred]
-            return states == [(replica.port, "slave", "ok")]
+            states = [(_address(each), each["flags"], each["master-link-status"]) for each in preferred]
+            return states == [(replica.address, "slave", "ok")]
 
         primary = self.primary(0)
         for server in self.servers:
             call(server, "CONFIG SET", "replica-priority", 1 if server is replica else 100)
         wait_for("the sentinel prefers the replica", lambda: not is_preferred())
-        self._watched.failover()
+        Watched(self.servers, self.sentinels).failover()
         self.wait_until_replaced(0, primary)
         self.wait_until_healthy()
 
     def wait_until_replaced(self, shard: int, primary: Server) -> None:
-        wait_for(
-            "every sentinel names another primary",
-            lambda: any(self._watched.master(each) is primary for each in range(len(self.sentinels))),
-        )
+        def names_primary(sentinel: Server) -> bool:
+            return sentinel.admin().sentinel_get_master_addr_by_name(NAME) == primary.address
+
+        wait_for("every sentinel names another primary", lambda: any(map(names_primary, self.sentinels)))
+
+    def _startup_addresses(self, spare_for: int | None) -> list[Address]:
+        if self.site.shape.has_names:
+            return [(self.site.name_of(each), each.port) for each in self.sentinels]
+        return [self.site.entry] if self.site.shape.is_advised else [each.address for each in self.sentinels]
 
     def _disagreement(self) -> str:
+        for sentinel in self.sentinels:
+            known = {sentinel.address, *map(_address, sentinel.admin().sentinel_sentinels(NAME))}
+            if unknown := {each.address for each in self.sentinels} - known:
+                return f"the sentinel {sentinel.address} does not know {unknown}"
         states = [sentinel.admin().sentinel_master(NAME) for sentinel in self.sentinels]
-        views, primary = {(state["port"], state["flags"]) for state in states}, self._watched.master()
-        if views != {(primary.port, "master")} or not is_primary(primary):
-            return f"the sentinels see {views}"
-        for server in self.servers:  # the sentinels would take 10 s to reconfigure a former primary
-            if server is not primary and replication(server).get("master_port") != primary.port:
-                call(server, "REPLICAOF", HOST, primary.port)
-        return ""
+        views = {(_address(state), state["flags"]) for state in states}
+        for server in self.servers:
+            if views == {(server.address, "master")} and is_primary(server):
+                self._follow(server)  # the sentinels would take 10 s to reconfigure a former primary
+                return ""
+        return f"the sentinels see {views}"
+
+    def _follow(self, primary: Server) -> None:
+        """Make all other servers replicas. No option does that, so that a restarted server begins as a primary."""
+        for server in self.servers:
+            state = replication(server)
+            if primary.address not in (server.address, (state.get("master_host"), state.get("master_port"))):
+                call(server, "REPLICAOF", *primary.address)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import faulthandler
 import gc
+import socket
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -14,13 +15,14 @@ import redis
 import redis.asyncio
 
 from aioredlock_c._core import _sessions, _skip
+from chaos.recovery.clients import Address
 
 OBSERVATION = 2.0  # seconds; longer than the backoff between two connection attempts
 
 
 @dataclass
 class Usage:
-    """What a process uses while it has no locks. Each list has remote ports, with 0 for a disconnected socket.
+    """What a process uses while it has no locks. The lists have IP addresses, or () for a disconnected socket.
 
     Attributes:
         pooled: The connections that are free in redis-py's pools, which never shrink.
@@ -30,10 +32,10 @@ class Usage:
     """
 
     threads: int
-    pooled: list[int]
-    connections: list[int]
-    attempts: list[int]
-    known_primaries: list[int]
+    pooled: list[Address]
+    connections: list[Address]
+    attempts: list[Address]
+    known_primaries: list[Address]
 
 
 def _pooled_descriptors() -> Iterator[int]:
@@ -50,18 +52,17 @@ async def measure(client) -> Usage:
 
     def audit(event: str, arguments: tuple) -> None:
         if event == "socket.connect":
-            attempts.append(arguments[1][1])
+            attempts.append(arguments[1])
 
     gc.collect()  # redis-py leaves the pools of former nodes to the collector
     sys.addaudithook(audit)
     await asyncio.sleep(OBSERVATION)
     process, pooled = psutil.Process(), set(_pooled_descriptors())
     primaries = client.get_primaries() if hasattr(client, "get_primaries") else []
-    usage = Usage(process.num_threads(), [], [], list(attempts), [node.port for node in primaries])
+    known = [socket.getaddrinfo(node.host, node.port)[0][4] for node in primaries]
+    usage = Usage(process.num_threads(), [], [], list(attempts), known)
     for each in process.net_connections("tcp"):
-        (usage.pooled if each.fd in pooled else usage.connections).append(
-            each.raddr.port if each.raddr else 0
-        )
+        (usage.pooled if each.fd in pooled else usage.connections).append(tuple(each.raddr))
     return usage
 
 

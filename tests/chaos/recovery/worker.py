@@ -1,4 +1,4 @@
-"""A process with one client, which has the default settings and serves only locks."""
+"""A process with one client, which serves only locks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from pathlib import Path
 import redis
 import redis.asyncio
 from contract.subjects import Subject
-from support.servers import HOST
 
 import aioredlock_c
 from chaos.clock import now
@@ -23,21 +22,14 @@ from chaos.failover.jobs import GRACE
 from chaos.failover.worker import EXPECTED
 from chaos.records import Log
 from chaos.recovery import usage
-from chaos.recovery.clients import RESTRICTED_USER, Profile
+from chaos.recovery.clients import RESTRICTED_USER, Profile, Settings
 
 LONG_LEASE = 24.0  # seconds; two thirds of it outlast a failover. All other locks have a lease of GRACE.
 IDLE_TIMEOUT = 200.0  # seconds until the package closes an unused lock connection
 WAIT_TIMEOUT = 2.0  # seconds for one attempt
+STEADY_TIMEOUT = 5.0  # seconds for an attempt that is not repeated; a busy machine stalls for less
 INTERVAL = 0.25  # seconds between two records of a holder, and before another attempt
 MAX_PAUSE = 3.0  # seconds between two locks of a busy client on one hash tag
-
-
-def new_client(library, ports: list[int], service: str, **options):
-    """Return a client of `redis` or `redis.asyncio`: for Sentinel if there is a service, or else for a cluster."""
-    if service:
-        return library.Sentinel([(HOST, port) for port in ports]).master_for(service, **options)
-    nodes = [library.cluster.ClusterNode(HOST, port) for port in ports]
-    return library.RedisCluster(startup_nodes=nodes, **options)
 
 
 async def in_thread(function: Callable[[], object]):
@@ -61,12 +53,12 @@ class Worker:
         self._is_busy = True
         self._has_client = asyncio.Event()
 
-    async def create_client(self, ports: list[int], service: str) -> None:
+    async def create_client(self, settings: Settings) -> None:
         library = redis if self._profile.threaded else redis.asyncio
         options = {} if self._profile.channels else {"username": RESTRICTED_USER, "password": "unused"}
         while True:
             try:  # a synchronous cluster client connects in its constructor
-                self._client = await in_thread(lambda: new_client(library, ports, service, **options))
+                self._client = await in_thread(lambda: settings.new_client(library, **options))
                 break
             except EXPECTED as error:
                 logging.info("cannot create the client: %r", error)
@@ -90,6 +82,26 @@ class Worker:
             return successes[0]
 
         return max(await asyncio.gather(*map(use_all, self._tags)))
+
+    async def lock_repeatedly(self, count: int) -> list[str]:
+        """Use `count` free locks of all types, on all hash tags and without retries. Return the errors."""
+        errors = []
+
+        async def repeat(tag: str) -> None:
+            for subject in itertools.islice(
+                itertools.cycle(self._profile.subjects), count // len(self._tags)
+            ):
+                if not await self._use(subject, tag + next(self._names), wait=STEADY_TIMEOUT):
+                    errors.append(self._errors[tag])
+
+        await asyncio.gather(*map(repeat, self._tags))
+        return errors
+
+    async def lock_once(self, tag: str) -> float:
+        """Use a free lock as soon as possible. Return when that had succeeded."""
+        while not await self._use(self._profile.subjects[0], tag + next(self._names)):
+            pass
+        return now()
 
     async def keep_busy(self) -> None:
         """Contend with the other busy clients that have the same protection, until `rest` is called."""
@@ -153,7 +165,7 @@ class Worker:
 
     async def _use(self, subject, name, lease=GRACE, wait=WAIT_TIMEOUT, stay=lambda _: False) -> bool:
         """Run one block, for as long as `stay(end of the lease)` is true. Return whether it raised no error."""
-        hold, tag = next(self._names), name.partition("}")[0]
+        hold, tag = next(self._names), name[: name.index("}") + 1]
 
         def pauses(handle) -> Iterator[float]:
             self._claims.add("entered", hold, now(), str(subject), subject.names(name))
