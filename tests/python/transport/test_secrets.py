@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import socket
+import ssl
 import traceback
 from collections.abc import Callable
 from typing import Any
@@ -26,7 +28,8 @@ from support.waiting import aeventually, eventually
 import aioredlock_c
 from aioredlock_c import Lock, sync
 from aioredlock_c.__main__ import main as command
-from aioredlock_c._clients.redact import _ORDINARY, hide
+from aioredlock_c._clients.errors import chain, is_permanent, is_timeout
+from aioredlock_c._clients.redact import _ORDINARY, hidden, hide
 
 USER, PASSWORD = "joe-of-sales", "s3cret-word\\'\""
 
@@ -176,6 +179,50 @@ def test_a_password_that_is_an_ordinary_word_leaves_messages_readable(password: 
     repeated = f"ERR unknown command 'AUTH', with args beginning with: 'default' '{password}'"
     assert hide(repeated, login) == "ERR unknown command 'AUTH', with args beginning with: ***"
     assert hide(f"ERR what is AUTH default {password} ?", login) == "ERR what is AUTH default ***"
+
+
+@pytest.mark.parametrize(
+    ("password", "text", "expected"),
+    [
+        ("webshop-example", "MOVED 1 webshop-redis-0:6379", "MOVED 1 webshop-redis-0:6379"),
+        ("webshop-example", "1 webshop-redis-0:6379", "1 webshop-redis-0:6379"),
+        ("webshop-example", "MOVED 1 a:1 webshop-example", "MOVED 1 a:1 ***"),
+        ("webshop-example", "ERR webshop-example or webshop-exa? no", "ERR *** or *** no"),
+        ("webshop\nexample", "ERR webshop\nexample", "ERR ***"),
+        ("webshop-example\nof words", "ERR webshop-example of words", "ERR ***"),
+        ("tryagain-later", "TRYAGAIN Multiple keys", "TRYAGAIN Multiple keys"),
+    ],
+)
+def test_only_the_password_is_redacted(password, text, expected):
+    assert hide(text, [password]) == expected
+
+
+@pytest.mark.parametrize(
+    ("cause", "is_of_kind"),
+    [
+        (socket.gaierror(socket.EAI_AGAIN, "Temporary failure"), is_timeout),
+        (socket.gaierror(socket.EAI_NONAME, "Unknown"), lambda error: is_permanent(error, False)),
+        (
+            ssl.SSLCertVerificationError("not valid for webshop-redis"),
+            lambda error: is_permanent(error, False),
+        ),
+    ],
+)
+def test_an_error_keeps_its_kind_if_the_host_name_begins_like_the_password(cause, is_of_kind):
+    error = redis.ConnectionError("Error connecting to webshop-redis:6379.")
+    error.__cause__ = cause
+    copy = hidden(error, ["webshop-example"])
+    assert is_of_kind(copy) and "webshop" not in repr(list(chain(copy)))
+
+
+@pytest.mark.slow
+def test_a_user_name_that_begins_like_the_password_does_not_hide_which_permission_is_missing(server, key):
+    """Newer servers name the user. Access to the lock's own key is enough."""
+    call(server, "ACL SETUSER", "webshop-app", "reset", "on", ">webshop-example", f"~{key}", "+@all")
+    client = redis.Redis(port=server.port, username="webshop-app", password="webshop-example")
+    with client, sync.Lock(client, key):
+        assert client.exists(key)
+    call(server, "ACL DELUSER", "webshop-app")
 
 
 # ---- credentials that expire ----
