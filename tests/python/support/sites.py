@@ -19,7 +19,22 @@ from support.waiting import HANG_TIMEOUT, aeventually, eventually
 FIRST, ALSO_FIRST, SECOND = "{b}", "{f}", "{c}"  # hash tags from the middle of the first two shards
 
 
-class Site:
+class Clients:
+    """Creates a lock for each of `clients`: an asyncio and a threaded one."""
+
+    def locks(self, tag, **options):
+        options = {"blocking_timeout": HANG_TIMEOUT, "thread_local": False, **options}
+        tasks, threads = self.clients
+        return Lock(tasks, f"{tag}tasks", **options), sync.Lock(threads, f"{tag}threads", **options)
+
+    async def lock_on(self, server, tag, **options):
+        locks = self.locks(tag, **options)
+        assert all(await both(locks, "acquire"))
+        assert all(call(server, "EXISTS", lock.name) for lock in locks)
+        await both(locks, "release")
+
+
+class Site(Clients):
     """A cluster and its clients."""
 
     def __init__(self, cluster, stack):
@@ -32,17 +47,6 @@ class Site:
             each.RedisCluster(HOST, self.first.port, **options) for each in (redis.asyncio, redis)
         ]
         await self.clients[0].initialize()
-
-    def locks(self, tag, **options):
-        options = {"blocking_timeout": HANG_TIMEOUT, "thread_local": False, **options}
-        tasks, threads = self.clients
-        return Lock(tasks, f"{tag}tasks", **options), sync.Lock(threads, f"{tag}threads", **options)
-
-    async def lock_on(self, server, tag, **options):
-        locks = self.locks(tag, **options)
-        assert all(await both(locks, "acquire"))
-        assert all(call(server, "EXISTS", lock.name) for lock in locks)
-        await both(locks, "release")
 
     def forbid_channels(self):
         """Otherwise a node that loses its slots may end the subscriptions, which makes the sessions reconnect."""

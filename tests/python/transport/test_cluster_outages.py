@@ -2,6 +2,8 @@
 
 import contextlib
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import pytest
 import redis
@@ -11,6 +13,7 @@ from support.servers import HOST, running_server
 from support.waiting import HANG_TIMEOUT, eventually
 
 from aioredlock_c import sync
+from aioredlock_c._clients import cluster_calls
 from aioredlock_c._compat.event_loop import timeout
 from aioredlock_c._queries import request
 
@@ -65,3 +68,41 @@ def test_a_node_is_queried_again_after_its_hanging_calls_have_failed(any_server,
                 may_fail.set()
         eventually(lambda: not hanging)
         assert not semaphore.locked()
+
+
+def test_a_node_is_queried_again_although_its_calls_hang_forever(any_server, monkeypatch):
+    over = threading.Event()
+
+    def is_free():
+        with contextlib.suppress(redis.TimeoutError):
+            return not semaphore.locked()
+
+    with cluster_of_one_node(any_server.kind) as node, redis.RedisCluster(HOST, node.port) as client:
+        semaphore = sync.Semaphore(client, "permits", 50)
+        try:
+            with monkeypatch.context() as patch:
+                patch.setattr(request.VerbatimRequest, "_execute_sync", lambda self: over.wait())
+                patch.setattr(request, "timeout", lambda seconds: timeout(0.05))
+                assert not any(is_free() for _ in range(12))
+            eventually(is_free, HANG_TIMEOUT)
+            with ThreadPoolExecutor(8) as threads:  # calls may be concurrent again
+                assert all(threads.map(lambda _: is_free(), range(200)))
+        finally:
+            over.set()
+
+
+def test_a_hanging_call_is_repeated_at_doubling_intervals_until_one_succeeds(monkeypatch):
+    def hang_at(seconds):
+        clock.monotonic.return_value = seconds
+        with contextlib.suppress(cluster_calls.ClientUnavailableError):
+            hanging.enter_context(cluster_calls.limited_call(client, "reload"))
+            return True
+
+    client, clock = mock.Mock(), mock.Mock()
+    monkeypatch.setattr(cluster_calls, "clock", clock)
+    with contextlib.ExitStack() as hanging:
+        assert list(filter(hang_at, range(1000))) == [0, 2, 6, 14, 30, 62, 126, 254, 510]
+        clock.monotonic.return_value = 2000
+        with cluster_calls.limited_call(client, "reload"):
+            pass
+        assert list(filter(hang_at, range(2000, 2010))) == [2000, 2002, 2006]

@@ -1,0 +1,291 @@
+"""Locks follow a cluster with one shard whose addresses fall silent, or pass to a successor or to another cluster."""
+
+import asyncio
+import contextlib
+import time
+from unittest import mock
+
+import pytest
+import redis
+from support import pods
+from support.clusters import call
+from support.pods import ADVISED, SERVICE, forget, freeze, promote, thaw
+from support.sites import FIRST, SECOND, both, on_site, renewed
+from support.waiting import HANG_TIMEOUT, aeventually
+
+from aioredlock_c import ReadWriteLock, _core, stats
+
+pytestmark = pytest.mark.slow
+site = pods.site
+
+NODE = "webshop-redis-0.invalid"
+
+
+def count(node, command):
+    return node.admin().info("commandstats").get(f"cmdstat_{command}", {}).get("calls", 0)
+
+
+async def disconnect(node):
+    """End the lock connections, which no lock is using."""
+    call(node, *"CLIENT KILL TYPE pubsub".split())
+    await aeventually(lambda: all(each._link is None for each in _core._sessions()))
+
+
+async def demote(primary, by):
+    promote(by)
+    await aeventually(lambda: "connected" in call(primary, "ROLE"), HANG_TIMEOUT)
+
+
+# ---- addresses that do not reply ----
+
+
+@on_site
+async def test_the_startup_name_leads_on_when_all_known_nodes_are_silent(site):
+    old = site.found_cluster()
+    await site.connect(old, **ADVISED)
+    await site.lock_on(old, FIRST)
+    site.names[SERVICE] = new = site.add_replica(old)
+    freeze(old)
+    promote(new)
+    await site.lock_on(new, FIRST)
+
+
+@on_site
+async def test_a_reload_follows_the_startup_name_away_from_a_removed_node(site):
+    old = site.found_cluster()
+    await site.connect(old, **ADVISED)
+    await site.lock_on(old, FIRST)
+    site.names[SERVICE] = new = site.add_replica(old)
+    await demote(old, by=new)
+    forget(old, by=new)
+    call(old, "CLUSTER RESET")
+    await site.lock_on(new, FIRST)
+
+
+@on_site
+async def test_a_replica_that_only_a_check_has_seen_is_asked(site):
+    old = site.found_cluster()
+    await site.connect(old)
+    new = site.add_replica(old)
+    await site.lock_on(old, FIRST)
+    old.stop()
+    promote(new)
+    await site.lock_on(new, FIRST)
+
+
+@on_site
+async def test_a_reload_may_outlast_a_silent_startup_node(site, monkeypatch):
+    old = site.found_cluster()
+    site.clients = [
+        each.RedisCluster(
+            startup_nodes=[each.cluster.ClusterNode(host, old.port) for host in (old.host, "127.0.0.99")],
+            password=site.password,
+            **ADVISED,
+        )
+        for each in (redis.asyncio, redis)
+    ]
+    await site.lock_on(old, FIRST)
+    monkeypatch.setattr("random.shuffle", lambda nodes: None)  # as before redis-py 8
+    new = site.add_replica(old, host="127.0.0.99")
+    freeze(old)
+    promote(new)
+    await site.lock_on(new, FIRST)
+
+
+@on_site
+async def test_a_silent_replica_does_not_hold_up_reconnects(site, request):
+    primary = site.found_cluster()
+    replica = site.add_replica(primary)
+    await site.connect(primary, socket_timeout=10 * HANG_TIMEOUT)
+    await site.lock_on(primary, FIRST)
+    forget(replica, by=primary)
+    freeze(replica)
+    try:
+        for _ in range(2):
+            await disconnect(primary)
+            await asyncio.wait_for(site.lock_on(primary, FIRST), HANG_TIMEOUT)
+            request.getfixturevalue("no_concurrent_attempts")  # the next time, the replica is not asked
+    finally:
+        replica.stop()
+
+
+@pytest.mark.mutual_exclusion
+@on_site
+async def test_a_replica_that_was_silent_is_still_asked_before_an_isolated_primary(site):
+    old = site.found_cluster()
+    new = site.add_replica(old)
+    await site.connect(new, dynamic_startup_nodes=False)
+    await site.lock_on(old, FIRST)
+    freeze(new)
+    await disconnect(old)
+    await site.lock_on(old, FIRST)
+    thaw(new)
+    forget(new, by=old)  # like a partition between the nodes
+    promote(new)
+    await disconnect(old)
+    await site.lock_on(new, FIRST)
+
+
+@pytest.mark.parametrize("replica_is", ["known", "recreated"])
+@on_site
+async def test_holders_follow_the_successor_of_a_frozen_primary_without_a_reload(site, replica_is):
+    """A reload would wait for the frozen primary forever."""
+    old = site.found_cluster()
+    new = site.add_replica(old)
+    await site.connect(old, socket_timeout=None, dynamic_startup_nodes=False)
+    holders = site.locks(SECOND, lease=120)
+    assert all(await both(holders, "acquire"))
+    if replica_is == "recreated":
+        forget(new, by=old)
+        new.stop()
+        new = site.add_replica(old, host=new.host)
+    else:
+        call(new, *"ACL SETUSER default -cluster|nodes".split())
+    await aeventually(lambda: len(call(new, "KEYS", f"{SECOND}*")) == 2)
+    freeze(old)
+    promote(new)
+    await site.lock_on(new, FIRST)
+    await both(holders, "release")
+
+
+@on_site
+async def test_a_demoted_primary_leads_to_an_unknown_successor_without_a_reload(site, monkeypatch):
+    old = site.found_cluster()
+    await site.connect(old)
+    await site.lock_on(old, FIRST)
+    for client in site.clients:
+        monkeypatch.setattr(
+            type(client.nodes_manager), "initialize", mock.Mock(side_effect=redis.TimeoutError)
+        )
+    await disconnect(old)
+    await demote(old, by=(new := site.add_replica(old)))
+    await site.lock_on(new, FIRST)
+    old.stop()
+    await site.lock_on(new, SECOND)
+
+
+@pytest.mark.usefixtures("no_concurrent_attempts")
+@on_site
+async def test_only_the_first_connection_asks_for_the_node_ids(site):
+    primary = site.found_cluster()
+    await site.connect(primary)
+    before = count(primary, "cluster|slots")
+    for connections in 2, 4:  # a reconnect has one query too, which checks the slots
+        await site.lock_on(primary, FIRST)
+        assert count(primary, "cluster|slots") - before == connections
+        await disconnect(primary)
+
+
+# ---- an address that serves another cluster ----
+
+
+async def cluster_and_stranger(site, password=None, **options):
+    """Return a primary, and the node of another cluster that the clients take for its replica."""
+    primary = site.found_cluster()
+    replica = site.add_replica(primary)
+    await site.connect(primary, **options)
+    await site.lock_on(primary, FIRST)
+    forget(replica, by=primary)
+    replica.stop()
+    return primary, site.found_cluster(host=replica.host, password=password)
+
+
+async def lock_during_a_stall(site, primary, until):
+    await disconnect(primary)
+    freeze(primary)
+    locking = asyncio.create_task(site.lock_on(primary, FIRST, blocking_timeout=2 * HANG_TIMEOUT))
+    try:
+        await aeventually(until, HANG_TIMEOUT)
+    finally:
+        thaw(primary)
+    await locking
+
+
+@pytest.mark.mutual_exclusion
+@pytest.mark.parametrize("dynamic", [False, True])
+@on_site
+async def test_a_short_stall_does_not_lead_locks_to_another_cluster(site, dynamic, monkeypatch):
+    primary, stranger = await cluster_and_stranger(site, socket_timeout=120, dynamic_startup_nodes=dynamic)
+    monkeypatch.setattr("random.shuffle", list.reverse)  # a reload would begin with the stranger
+    call(stranger, "CLIENT PAUSE", 60_000, "WRITE")
+
+    def has_been_asked_repeatedly():
+        assert not any(each["cmd"] == "eval" for each in stranger.admin().client_list())
+        return count(stranger, "cluster|slots") >= 6
+
+    await lock_during_a_stall(site, primary, until=has_been_asked_repeatedly)
+
+
+@pytest.mark.mutual_exclusion
+@pytest.mark.parametrize("dynamic", [False, True])
+@on_site
+async def test_another_password_keeps_locks_from_another_cluster_in_a_long_stall(site, dynamic):
+    options = {"socket_timeout": 1, "dynamic_startup_nodes": dynamic}
+    primary, stranger = await cluster_and_stranger(site, password="another", **options)
+
+    def has_refused_checks_and_reloads():
+        return sum(each["count"] for each in stranger.admin().acl_log()) >= 12
+
+    await lock_during_a_stall(site, primary, until=has_refused_checks_and_reloads)
+    assert not count(stranger, "eval")
+
+
+# ---- host names ----
+
+
+@pytest.mark.wall_clock
+@pytest.mark.parametrize("habit", ["holder", "waiter", "reader"])
+@on_site
+async def test_a_successor_takes_over_the_host_name(site, habit):
+    """Without channels, no subscription ends when the old node loses its slots."""
+
+    async def use():
+        if habit == "holder":
+            await renewed(holders)
+        elif habit == "waiter":
+            await site.lock_on(new, FIRST)
+        else:
+            async with ReadWriteLock(site.clients[0], "book", blocking_timeout=2).read:
+                pass
+
+    old = site.found_cluster(name=NODE)
+    new = site.add_replica(old, name=NODE)
+    call(old, *"ACL SETUSER default resetchannels".split())
+    await site.connect(old)
+    holders = site.locks(SECOND, lease=12 if habit == "holder" else 600)
+    assert all(await both(holders, "acquire"))
+    await aeventually(lambda: len(call(new, "KEYS", f"{SECOND}*")) == 2)
+    await demote(old, by=new)
+    site.names[NODE] = new
+    deadline = time.monotonic() + HANG_TIMEOUT
+    while time.monotonic() < deadline:
+        with contextlib.suppress(redis.RedisError):
+            await use()
+            break
+    await use()
+    assert stats(site.clients[0])["reconnects"] == 1
+
+
+@on_site
+async def test_a_host_name_that_lags_causes_one_reconnect_a_second(site):
+    old = site.found_cluster(name=NODE)
+    new = site.add_replica(old, name=NODE)
+    await site.connect(old)
+    await demote(old, by=new)
+    began = time.monotonic()
+    while stats(site.clients[0])["reconnects"] < 2:
+        assert time.monotonic() < began + HANG_TIMEOUT
+        with pytest.raises(redis.exceptions.MovedError):
+            await site.locks(FIRST)[0].acquire()
+    assert time.monotonic() - began >= 2
+
+
+@on_site
+async def test_a_redirect_is_followed_although_the_password_begins_like_its_host(site):
+    site.password = "webshop-example"
+    old = site.found_cluster(name=NODE)
+    new = site.add_replica(old, name="webshop-redis-1.invalid")
+    await site.connect(old)
+    await demote(old, by=new)
+    call(old, *"ACL SETUSER default resetchannels".split())
+    await site.lock_on(new, FIRST)
