@@ -47,6 +47,13 @@ class Cluster(Deployment):
     def roles(self) -> dict[Address, str]:
         return dict.fromkeys(self._drained, "drained node") | super().roles()
 
+    def wait_until_listed(self) -> None:
+        def omits_a_node(server: Server) -> bool:
+            listed = {node[2] for _, _, *nodes in call(server, "CLUSTER SLOTS") for node in nodes}
+            return len(listed) < len(self.servers)
+
+        wait_for("every node lists the replicas", lambda: any(map(omits_a_node, self.servers)))
+
     def wait_until_replaced(self, shard: int, primary: Server) -> None:
         if (
             len(self.shards) == 1

@@ -108,5 +108,9 @@ class Deployment(ABC):
         """Return the addresses for `settings`."""
 
     @abstractmethod
+    def wait_until_listed(self) -> None:
+        """Wait until a new client would learn of every replica."""
+
+    @abstractmethod
     def promote(self, replica: Server) -> None:
         """Carry out a planned failover, and wait until the servers are healthy."""

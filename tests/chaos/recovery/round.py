@@ -88,6 +88,8 @@ class Round:
     # ---- before and during the fault ----
 
     def _prepare(self) -> None:
+        if self._rng.random() < 0.5:  # otherwise clients may not know the replica that takes over
+            self._deployment.wait_until_listed()
         used = self._with_habit("busy", "holding", "idle")
         self._create(used, self._deployment.settings())
         self._create(self._with_habit("unused"), self._lasting_settings)

@@ -59,6 +59,9 @@ class Sentinels(Deployment):
         self.wait_until_replaced(0, primary)
         self.wait_until_healthy()
 
+    def wait_until_listed(self) -> None:
+        """Return at once, because clients ask the sentinels only for the primary."""
+
     def wait_until_replaced(self, shard: int, primary: Server) -> None:
         def names_primary(sentinel: Server) -> bool:
             return sentinel.admin().sentinel_get_master_addr_by_name(NAME) == primary.address
