@@ -35,14 +35,15 @@ def start(any_server):
 
 def wait_for_state(sentinel, condition):
     eventually(lambda: condition(sentinel.admin().sentinel_master(NAME)), HANG_TIMEOUT)
-    return sentinel
 
 
 def informed_sentinel(start, primary, **settings):
-    start(monitors=primary.port)
-    return wait_for_state(
-        start(monitors=primary.port, **settings), lambda state: state["num-other-sentinels"]
-    )
+    """Return a sentinel that knows the primary and a peer. That peer has stopped, and cannot bring news."""
+    peer = start(monitors=primary.port)
+    sentinel = start(monitors=primary.port, **settings)
+    wait_for_state(sentinel, lambda state: state["num-other-sentinels"] and state["runid"])
+    peer.stop()
+    return sentinel
 
 
 def client_of(form, *addresses, **options):
@@ -83,23 +84,27 @@ async def test_a_stale_sentinel_behind_a_shared_host_name_is_not_preferred(form,
 
 
 @pytest.mark.mutual_exclusion
+@pytest.mark.parametrize("is_reset", [False, True])
 @in_form
-async def test_a_primary_that_is_down_does_not_lead_to_the_next_sentinel(form, start):
+async def test_a_primary_that_is_down_does_not_lead_to_the_next_sentinel(form, start, is_reset):
     primary, former = start(), start()
     informed, partitioned = informed_sentinel(start, primary), start(monitors=former.port)
     call(informed, "SENTINEL SET", NAME, "down-after-milliseconds", 100)
     primary.stop()
     await aeventually(lambda: informed.admin().sentinel_master(NAME)["is_sdown"])
+    if is_reset:
+        call(informed, "SENTINEL RESET", NAME)
     lock = form.Lock(client_of(form, informed.address, partitioned.address, socket_timeout=60), "job")
     with pytest.raises(redis.ConnectionError):
         await done(lock.acquire(blocking_timeout=2))
 
 
-@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize(("running", "stopped"), [(1, 0), (2, 0), (2, 1)])
 @in_form
-async def test_locks_work_if_no_sentinel_can_reach_the_primary(form, start, count):
+async def test_locks_work_if_no_sentinel_can_reach_the_primary(form, start, running, stopped):
     primary = start(password="sesame")  # which the sentinels lack
-    addresses = [start(monitors=primary.port).address for _ in range(count)]
+    addresses = [start(monitors=primary.port).address for _ in range(running)]
+    addresses += [(HOST, free_port())] * stopped
     async with form.block(form.Lock(client_of(form, *addresses, password="sesame"), "job", blocking=False)):
         assert primary.admin().exists("job")
 
