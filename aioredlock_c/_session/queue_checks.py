@@ -44,13 +44,16 @@ class QueueChecks:
         self._route: Route = session.route
         self._link: Link | None = None
         self._timer: clock.Timer | None = None
+        self._probes = 0  # since the latest connection that had the queue
 
     def connected(self, link: Link) -> None:
         """Record the session's new connection. If a fault has left it without the queue, schedule a probe."""
         self._link = link
         if link.channel == NO_CHANNEL:
-            self._schedule_probe(link, failures=0)
-        elif (client := self._client()) is not None:
+            self._schedule_probe(link)
+            return
+        self._probes = 0
+        if (client := self._client()) is not None:
             _queued_clients.set(client, True)
 
     def disconnected(self) -> None:
@@ -71,16 +74,17 @@ class QueueChecks:
             return False
         return reason.startswith("OOM") or bool(_queued_clients.get(self._client()))
 
-    def _schedule_probe(self, link: Link, failures: int) -> None:
+    def _schedule_probe(self, link: Link) -> None:
         def start() -> None:
-            self._adopt(start_task(self._session.loop, self._probe(link, failures)))
+            self._probes += 1
+            self._adopt(start_task(self._session.loop, self._probe(link)))
 
         if self._expects_queue():
             # A timer, because a sleeping task would make the application's `gather(*all_tasks())` hang.
-            delay = backoff(FIRST_PROBE_DELAY, failures, MAX_PROBE_DELAY)
+            delay = backoff(FIRST_PROBE_DELAY, self._probes, MAX_PROBE_DELAY)
             self._timer = clock.Timer(self._session.loop, delay, start)
 
-    async def _probe(self, link: Link, failures: int) -> None:
+    async def _probe(self, link: Link) -> None:
         """Reconnect if the queue is back. A spare connection finds that out, so that holders keep a working one."""
         channel: int | None = None
         with contextlib.suppress(Exception):  # the next probe may succeed
@@ -94,7 +98,7 @@ class QueueChecks:
         if channel:
             self._reconnect()
         else:
-            self._schedule_probe(link, failures + 1)
+            self._schedule_probe(link)
 
     # ---- a connection with the queue ----
 

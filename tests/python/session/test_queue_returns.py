@@ -1,6 +1,7 @@
 """A connection that has opened during a short fault gets the queue back. Others are not probed again."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 from support import fixtures
@@ -98,6 +99,17 @@ async def test_a_holder_keeps_its_connection_while_probes_fail(form, own_server,
         permit(own_server, "&* resetpass")  # no new connection is accepted
         await aeventually(lambda: len(scheduled) >= 10, HANG_TIMEOUT)
     assert scheduled[0] <= 1 and 30 <= max(scheduled) <= 60
+
+
+@in_form
+async def test_reconnects_back_off_if_only_spare_connections_get_the_queue(
+    form, own_server, scheduled, monkeypatch
+):
+    """A balancer may alternate between servers with different permissions."""
+    monkeypatch.setattr(queue_checks, "can_queue", mock.AsyncMock(return_value=2))
+    async with form.block(form.Lock(client_of(form, own_server), "held")):
+        await reconnect_with(own_server, "resetchannels", scheduled)
+        await aeventually(lambda: max(scheduled) >= 30, HANG_TIMEOUT)
 
 
 @pytest.mark.parametrize("missing", ["resetchannels", "-rpush"])
