@@ -190,6 +190,7 @@ def test_a_password_that_is_an_ordinary_word_leaves_messages_readable(password: 
         ("webshop-example", "ERR webshop-example or webshop-exa? no", "ERR *** or *** no"),
         ("webshop\nexample", "ERR webshop\nexample", "ERR ***"),
         ("webshop-example\nof words", "ERR webshop-example of words", "ERR ***"),
+        ("webshop-example", "User webshop-app may not run 'eval'", "User *** may not run 'eval'"),
         ("tryagain-later", "TRYAGAIN Multiple keys", "TRYAGAIN Multiple keys"),
     ],
 )
@@ -213,16 +214,6 @@ def test_an_error_keeps_its_kind_if_the_host_name_begins_like_the_password(cause
     error.__cause__ = cause
     copy = hidden(error, ["webshop-example"])
     assert is_of_kind(copy) and "webshop" not in repr(list(chain(copy)))
-
-
-@pytest.mark.slow
-def test_a_user_name_that_begins_like_the_password_does_not_hide_which_permission_is_missing(server, key):
-    """Newer servers name the user. Access to the lock's own key is enough."""
-    call(server, "ACL SETUSER", "webshop-app", "reset", "on", ">webshop-example", f"~{key}", "+@all")
-    client = redis.Redis(port=server.port, username="webshop-app", password="webshop-example")
-    with client, sync.Lock(client, key):
-        assert client.exists(key)
-    call(server, "ACL DELUSER", "webshop-app")
 
 
 # ---- credentials that expire ----
