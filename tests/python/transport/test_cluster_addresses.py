@@ -7,6 +7,7 @@ from unittest import mock
 
 import pytest
 import redis
+import redis.asyncio
 from support import pods
 from support.clusters import call
 from support.pods import ADVISED, SERVICE, forget, freeze, promote, thaw
@@ -148,20 +149,35 @@ async def test_holders_follow_the_successor_of_a_frozen_primary_without_a_reload
     await both(holders, "release")
 
 
+@pytest.mark.parametrize("name", [None, NODE])
 @on_site
-async def test_a_demoted_primary_leads_to_an_unknown_successor_without_a_reload(site, monkeypatch):
-    old = site.found_cluster()
-    await site.connect(old)
-    await site.lock_on(old, FIRST)
-    for client in site.clients:
-        monkeypatch.setattr(
-            type(client.nodes_manager), "initialize", mock.Mock(side_effect=redis.TimeoutError)
-        )
-    await disconnect(old)
-    await demote(old, by=(new := site.add_replica(old)))
+async def test_a_first_lock_finds_the_successor_of_a_frozen_primary_without_a_reload(site, name):
+    old = site.found_cluster(name=name)
+    new = site.add_replica(old, name=name and f"other-{name}")
+    await site.connect(old, socket_timeout=None, dynamic_startup_nodes=False)
+    freeze(old)
+    promote(new)
     await site.lock_on(new, FIRST)
+
+
+@pytest.mark.usefixtures("no_concurrent_attempts")
+@on_site
+async def test_a_silent_replica_causes_a_reload_only_if_the_primary_fails_too(site, monkeypatch):
+    old = site.found_cluster()
+    replica = site.add_replica(old)
+    await site.connect(old, **ADVISED)
+    await site.lock_on(old, FIRST)
+    freeze(replica)
+    await disconnect(old)
+    with monkeypatch.context() as patch:
+        for client in site.clients:
+            patch.setattr(type(client.nodes_manager), "initialize", mock.Mock())
+        await site.lock_on(old, FIRST)
+        assert not any(client.nodes_manager.initialize.called for client in site.clients)
+    site.names[SERVICE] = new = site.add_replica(old)
     old.stop()
-    await site.lock_on(new, SECOND)
+    promote(new)
+    await site.lock_on(new, FIRST)
 
 
 @pytest.mark.usefixtures("no_concurrent_attempts")
@@ -214,6 +230,22 @@ async def test_a_short_stall_does_not_lead_locks_to_another_cluster(site, dynami
         return count(stranger, "cluster|slots") >= 6
 
     await lock_during_a_stall(site, primary, until=has_been_asked_repeatedly)
+
+
+@pytest.mark.mutual_exclusion
+@on_site
+async def test_a_former_primary_does_not_lead_locks_to_the_cluster_that_it_has_joined(site):
+    old, stranger = site.found_cluster(), site.found_cluster()
+    await site.connect(old, dynamic_startup_nodes=False)
+    await site.lock_on(old, FIRST)
+    await disconnect(old)
+    site.names[SERVICE] = new = site.add_replica(old)
+    await demote(old, by=new)
+    forget(old, by=new)
+    call(old, "CLUSTER RESET")  # it keeps its ID
+    call(old, "CLUSTER MEET", *stranger.address)
+    await aeventually(lambda: call(old, "CLUSTER SLOTS"), HANG_TIMEOUT)
+    await site.lock_on(new, FIRST)
 
 
 @pytest.mark.mutual_exclusion
@@ -278,6 +310,24 @@ async def test_a_host_name_that_lags_causes_one_reconnect_a_second(site):
         with pytest.raises(redis.exceptions.MovedError):
             await site.locks(FIRST)[0].acquire()
     assert time.monotonic() - began >= 2
+
+
+@on_site
+async def test_a_client_that_translates_host_names_decides_where_locks_go(site, monkeypatch):
+    old = site.found_cluster(name=NODE)
+    new = site.add_replica(old, name=f"other-{NODE}")
+    hosts = {name: site.names.pop(name).host for name in list(site.names)}
+    for kind in redis.cluster.ClusterNode, redis.asyncio.cluster.ClusterNode:
+
+        def translate(node, host, *rest, create=kind.__init__, **options):
+            create(node, hosts.get(host, host), *rest, **options)
+
+        monkeypatch.setattr(kind, "__init__", translate)
+    await site.connect(old)
+    await site.lock_on(old, FIRST)
+    old.stop()
+    promote(new)
+    await site.lock_on(new, FIRST)
 
 
 @on_site
