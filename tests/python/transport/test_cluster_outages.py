@@ -28,8 +28,9 @@ def cluster_of_one_node(kind):
         yield node
 
 
-def test_locks_find_a_cluster_that_returns_at_another_startup_node(any_server):
+def test_locks_find_a_cluster_that_returns_at_another_startup_node(any_server, monkeypatch):
     """Only a reload of the client's map leads there, and the reloads during the outage have failed."""
+    monkeypatch.setattr(cluster_calls, "FIRST_REPEAT_DELAY", 10 * HANG_TIMEOUT)
     with cluster_of_one_node(any_server.kind) as old, cluster_of_one_node(any_server.kind) as new:
         new.process.kill()
         new.process.wait()
@@ -55,6 +56,10 @@ def test_a_node_is_queried_again_after_its_hanging_calls_have_failed(any_server,
         hanging.remove(self)
         raise redis.ConnectionError
 
+    def execute_together(self):
+        together.wait()
+        return execute(self)
+
     with cluster_of_one_node(any_server.kind) as node, redis.RedisCluster(HOST, node.port) as client:
         semaphore = sync.Semaphore(client, "permits", 50)
         with monkeypatch.context() as patch:
@@ -67,7 +72,12 @@ def test_a_node_is_queried_again_after_its_hanging_calls_have_failed(any_server,
             finally:
                 may_fail.set()
         eventually(lambda: not hanging)
-        assert not semaphore.locked()
+        # Calls that still counted as hanging would let only one further call run at a time.
+        together, execute = threading.Barrier(2, timeout=HANG_TIMEOUT), request.VerbatimRequest._execute_sync
+        monkeypatch.setattr(cluster_calls, "FIRST_REPEAT_DELAY", 10 * HANG_TIMEOUT)
+        monkeypatch.setattr(request.VerbatimRequest, "_execute_sync", execute_together)
+        with ThreadPoolExecutor(2) as callers:
+            assert not any(callers.map(lambda _: semaphore.locked(), range(2)))
 
 
 def test_a_node_is_queried_again_although_its_calls_hang_forever(any_server, monkeypatch):
