@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import time
 from unittest import mock
 
@@ -14,7 +15,7 @@ from support.pods import ADVISED, SERVICE, forget, freeze, promote, thaw
 from support.sites import FIRST, SECOND, both, on_site, renewed
 from support.waiting import HANG_TIMEOUT, aeventually
 
-from aioredlock_c import ReadWriteLock, _core, stats
+from aioredlock_c import Lock, ReadWriteLock, _core, stats
 
 pytestmark = pytest.mark.slow
 site = pods.site
@@ -310,6 +311,29 @@ async def test_a_host_name_that_lags_causes_one_reconnect_a_second(site):
         with pytest.raises(redis.exceptions.MovedError):
             await site.locks(FIRST)[0].acquire()
     assert time.monotonic() - began >= 2
+
+
+@on_site
+async def test_a_connection_leaves_the_startup_name_when_a_cancelled_attempt_finds_the_primary(site):
+    """Before Python 3.12, the client can swallow a cancellation."""
+
+    async def initialize():
+        if next(calls):
+            raise redis.TimeoutError
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        await may_load.wait()
+        await type(client).initialize(client)
+
+    site.names[SERVICE] = primary = site.found_cluster()
+    client = redis.asyncio.RedisCluster(SERVICE, primary.port, password=site.password, socket_timeout=60)
+    site.clients, calls, may_load = [client], itertools.count(), asyncio.Event()
+    with mock.patch.object(client, "initialize", initialize):
+        async with Lock(client, "job") as lock:
+            session = lock._arl_hold.session
+            assert session._link.address == (SERVICE, primary.port)
+            may_load.set()
+            await aeventually(lambda: session._link and session._link.address == primary.address)
 
 
 @on_site
