@@ -96,8 +96,11 @@ async def test_a_holder_keeps_its_connection_while_probes_fail(form, own_server,
     client = client_of(form, own_server)
     async with form.block(form.Lock(client, "held")):
         await reconnect_with(own_server, "resetchannels", scheduled)
-        permit(own_server, "&* resetpass")  # no new connection is accepted
-        await aeventually(lambda: len(scheduled) >= 10, HANG_TIMEOUT)
+        permit(own_server, "resetpass")  # no new connection is accepted
+        before = len(scheduled)
+        await aeventually(lambda: len(scheduled) > before)  # a probe may have authenticated already
+        permit(own_server, "&*")
+        await aeventually(lambda: len(scheduled) >= before + 8, HANG_TIMEOUT)
     assert scheduled[0] <= 1 and 30 <= max(scheduled) <= 60
 
 
