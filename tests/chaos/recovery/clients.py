@@ -18,7 +18,7 @@ Address = tuple[str, int]
 
 @dataclass(frozen=True)
 class Settings:
-    """What a client is told about the servers. With a `service`, the addresses are those of sentinels."""
+    """The settings with which a client connects. With a `service`, the addresses are those of sentinels."""
 
     addresses: list[Address]
     service: str
