@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import faulthandler
 import gc
 import logging
 import multiprocessing
@@ -71,6 +72,7 @@ def _main(pipe: Connection, profile: Profile, tags: list[str], seed: str, folder
     gc.freeze()  # collections then skip the imported modules
     with (folder / f"{profile}.log").open("w") as log:
         os.dup2(log.fileno(), 2)
+    faulthandler.enable()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
     names.install()
     asyncio.run(_serve(pipe, Worker(profile, tags, seed, folder)))
