@@ -96,8 +96,10 @@ class Storm:
         if is_main:
             self.interruptible = True
 
-    def on_signal(self, *_):
-        if self.interruptible:
+    def on_signal(self, _, frame):
+        # On Python 3.14 `with` itself has a gap between the end of __enter__ and the block, which no lock can close.
+        may_be_in_gap = sys.version_info[:2] == (3, 14) and frame.f_code is self.use_lock.__code__
+        if self.interruptible and not may_be_in_gap:
             self.interruptible = False
             raise TimeLimitError
 
