@@ -355,6 +355,19 @@ async def test_a_client_that_translates_host_names_decides_where_locks_go(site, 
 
 
 @on_site
+async def test_locks_follow_a_failover_although_the_client_cannot_remap_a_new_replica(site):
+    old = site.found_cluster()
+    new = site.add_replica(old)
+    known = {each.address: each.address for each in (old, new)}
+    await site.connect(old, address_remap=lambda address: known[address])
+    await site.lock_on(old, FIRST)
+    old.stop()
+    promote(new)
+    site.add_replica(new)
+    await site.lock_on(new, FIRST)
+
+
+@on_site
 async def test_a_redirect_is_followed_although_the_password_begins_like_its_host(site):
     site.password = "webshop-example"
     old = site.found_cluster(name=NODE)
