@@ -206,7 +206,9 @@ async def test_the_end_of_a_connection_that_was_never_used_is_no_outage(scenes):
         call.cancel()
         await asyncio.wait([call])
         proxy.resume()
-        await until(lambda: proxy.of("SUBSCRIBE")[1:])  # the first one belongs to the probe
+        await until(
+            lambda: any(each._link and each._link.address[1] == proxy.port for each in _core._sessions())
+        )
         proxy.latency = ROUND_TRIP
 
     await concurrently(connect_in_vain, scenes)
