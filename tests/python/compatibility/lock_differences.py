@@ -24,4 +24,4 @@ class Difference(enum.Enum):
     BLOCK_ERROR_WINS = "An exception from the block takes precedence"
     HOLD_KEEPS_KEY = "A held lock keeps its key and client"
     TEXT_NAME = "The name is text where possible (asyncio)"
-    SHARED_OBJECT = "A task cannot release its successor's lock (asyncio)"
+    SHARED_OBJECT = "A former holder cannot release its successor's lock"
