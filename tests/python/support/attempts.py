@@ -2,6 +2,7 @@
 
 import asyncio
 import uuid
+from types import SimpleNamespace
 
 from aioredlock_c import Lock
 from support.exclusion import assert_exclusive
@@ -11,14 +12,9 @@ from support.waiting import HANG_TIMEOUT
 
 def reconnect_at_once(monkeypatch):
     """Shorten the delays before connection attempts, for a test that breaks hundreds of connections."""
-    monkeypatch.setattr("aioredlock_c._session.outage.jitter", _NoJitter)
+    monkeypatch.setattr("aioredlock_c._session.outage.jitter", SimpleNamespace(uniform=min))
     monkeypatch.setattr("aioredlock_c._session.outage.backoff", lambda *_: 0.001)
-    for name in "MIN_ATTEMPT_INTERVAL", "NEW_WAITER_DELAY", "AUTH_RETRY_DELAY":
-        monkeypatch.setattr(f"aioredlock_c._session.connector.{name}", 0.001)
-
-
-class _NoJitter:
-    uniform = min
+    monkeypatch.setattr("aioredlock_c._session.connector.MIN_ATTEMPT_INTERVAL", 0.001)
 
 
 class Attempts:
