@@ -6,6 +6,7 @@ The tests of crashes run in a child process, in which `-X dev` overwrites freed 
 from __future__ import annotations
 
 import asyncio
+import gc
 import sys
 
 import pytest
@@ -13,7 +14,7 @@ from session.forgotten_task import ForgottenTask
 from support.losing import LONG_LEASE, skip_time
 from support.programs import run_clean
 from support.scripted_server import GOOD, ScriptedServer
-from support.waiting import HANG_TIMEOUT, aeventually
+from support.waiting import HANG_TIMEOUT, aeventually, other_tasks_ended
 
 from aioredlock_c import Lock, _core
 from aioredlock_c._session.session import Session
@@ -136,3 +137,20 @@ def test_closing_the_connection_during_an_error_reply_does_not_crash(key):
 
     with ScriptedServer(answer) as node:
         run_clean(PRELUDE + CLOSE_DURING_ERROR_REPLY, node.host, node.port, key)
+
+
+def test_the_exception_handler_gets_the_error_of_an_unreferenced_task(run, any_server, key):
+    """From Python 3.12 on, the handler runs in the task's context, so the session must have left that context."""
+
+    async def fail(client):
+        async with Lock(client, key):
+            raise ValueError
+
+    async def main(client):
+        errors = reported_errors()
+        asyncio.create_task(fail(client))
+        await other_tasks_ended()
+        gc.collect()
+        assert [type(error) for error in errors] == [ValueError]
+
+    run(main, any_server)
