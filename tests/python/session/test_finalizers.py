@@ -16,7 +16,8 @@ from support.programs import run_clean
 from support.scripted_server import GOOD, ScriptedServer
 from support.waiting import HANG_TIMEOUT, aeventually, other_tasks_ended
 
-from aioredlock_c import Lock, _core
+from aioredlock_c import Lock, ReadWriteLock, _core
+from aioredlock_c._primitives import sender
 from aioredlock_c._session.session import Session
 
 pytestmark = pytest.mark.portable
@@ -152,5 +153,21 @@ def test_the_exception_handler_gets_the_error_of_an_unreferenced_task(run, any_s
         await other_tasks_ended()
         gc.collect()
         assert [type(error) for error in errors] == [ValueError]
+
+    run(main, any_server)
+
+
+def test_a_release_while_a_sender_starts_does_not_start_a_second_one(run, any_server, key, monkeypatch):
+    """Two senders would send the same requests, and each would remove them from the queue."""
+
+    async def main(client):
+        errors = reported_errors()
+        task = await ForgottenTask.inside(ReadWriteLock(client, key).read)
+        await aeventually(lambda: len(asyncio.all_tasks()) == 2)  # the first sender has ended
+        monkeypatch.setattr(sender, "start_task", task.destroyed_before(sender.start_task))
+        async with ReadWriteLock(client, key).read:
+            assert task.is_destroyed
+        async with ReadWriteLock(client, key, blocking_timeout=HANG_TIMEOUT).write:
+            assert errors == []
 
     run(main, any_server)
