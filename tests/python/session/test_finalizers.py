@@ -171,3 +171,25 @@ def test_a_release_while_a_sender_starts_does_not_start_a_second_one(run, any_se
             assert errors == []
 
     run(main, any_server)
+
+
+RENAME_DURING_ACQUIRE = """
+async def main():
+    def rename():
+        lock.name = f"{key}-new"
+        lock.name = f"{key}-newer"  # the lock remembers one previous name
+
+    lock = Lock(redis.asyncio.Redis(host=host, port=port), f"{key}-old")  # no other object refers to this name
+    async with Lock(lock.redis, key):  # only the first use of the class runs Python code
+        pass
+    await call_with_collection(lock.__aenter__, rename)
+    assert lock._arl_hold.name == f"{key}-old"
+    await lock.__aexit__(None, None, None)
+
+asyncio.run(main())
+"""
+
+
+@needs_collecting_allocations
+def test_renaming_a_lock_while_its_hold_is_allocated_does_not_crash(any_server, key):
+    run_clean(PRELUDE + RENAME_DURING_ACQUIRE, *any_server.address, key)
