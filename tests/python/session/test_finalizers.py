@@ -193,3 +193,30 @@ asyncio.run(main())
 @needs_collecting_allocations
 def test_renaming_a_lock_while_its_hold_is_allocated_does_not_crash(any_server, key):
     run_clean(PRELUDE + RENAME_DURING_ACQUIRE, *any_server.address, key)
+
+
+LOSS_OF_NESTED_LOCKS = """
+class CheckedLock(Lock):
+    def __del__(self):
+        assert not self.is_locked()  # makes the session handle the loss of every lock
+
+async def main():
+    client, nested = redis.asyncio.Redis(host=host, port=port), None
+    for depth in range(100):  # up to Python 3.12, the limit is 50 levels
+        nested = [Lock(client, f"{key}-{depth}", timeout=600), nested]
+        await nested[0].acquire()
+    nested = [CheckedLock(client, key, timeout=600), nested]  # a list frees its first item last
+    await nested[0].acquire()
+    _core._skip(600)
+    del nested
+    async with Lock(client, f"{key}-afterwards"):
+        pass
+
+asyncio.run(main())
+"""
+
+
+def test_the_loss_of_a_lock_that_is_about_to_be_freed_does_not_crash(any_server, key):
+    """CPython postpones freeing a deeply nested object. A new reference to that object would free it twice."""
+    run_clean(PRELUDE + LOSS_OF_NESTED_LOCKS, *any_server.address, key, allows_losses=True)
+    any_server.admin().delete(*any_server.admin().keys(f"{key}*"))
