@@ -9,11 +9,13 @@ import redis
 import redis.asyncio
 from support.clusters import call
 from support.forms import done, in_form
+from support.scripted_server import ScriptedServer
 from support.sentinels import NAME, subscribed_to
 from support.servers import HOST, free_port, start_server
 from support.waiting import HANG_TIMEOUT, aeventually, eventually
 
 from aioredlock_c import stats
+from aioredlock_c._transport.resp import packed
 
 pytestmark = pytest.mark.slow
 
@@ -65,6 +67,28 @@ async def test_a_stale_sentinel_is_skipped(form, start, former_primary):
         informed.admin().client_kill_filter(_type="pubsub")  # the stale one is next
         await subscribed_to(informed)
     assert not stats(client)["reconnects"]
+
+
+@pytest.mark.parametrize("position", [0, 1])
+@in_form
+async def test_a_sentinel_is_judged_by_the_state_of_our_service(form, start, position):
+    """It is stale for our service, but not for another. A real sentinel lists them in an arbitrary order."""
+
+    def script(asked):
+        if asked.words[1] == b"MASTERS":
+            return b"*2\r\n" + b"".join(services)
+        return packed(*former.address)
+
+    primary, former = start(), start()
+    services = [packed("name", "another", "num-other-sentinels", 2)]
+    services.insert(position, packed("name", NAME, "num-other-sentinels", 0, "runid", "", "info-refresh", 0))
+    informed = start(monitors=primary.port)
+    wait_for_state(informed, lambda state: state["runid"])
+    with ScriptedServer(script, queue=True) as stale:
+        client = client_of(form, (HOST, stale.port), informed.address)
+        async with form.block(form.Lock(client, "job", blocking_timeout=HANG_TIMEOUT)):
+            assert stale.of("SENTINEL")
+            assert primary.admin().exists("job")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs a further loopback address")
