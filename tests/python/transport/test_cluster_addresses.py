@@ -128,6 +128,24 @@ async def test_a_replica_that_was_silent_is_still_asked_before_an_isolated_prima
     await site.lock_on(new, FIRST)
 
 
+@pytest.mark.mutual_exclusion
+@pytest.mark.usefixtures("no_concurrent_attempts")
+@on_site
+async def test_an_isolated_primary_is_not_believed_after_a_reload_has_found_its_successor(site):
+    old = site.found_cluster()
+    await site.connect(old, dynamic_startup_nodes=False)
+    await site.lock_on(old, FIRST)
+    site.names[SERVICE] = new = site.add_replica(old)
+    forget(new, by=old)  # like a partition between the nodes
+    promote(new)
+    call(old, *"ACL SETUSER default -cluster|slots".split())  # no known node can reply to the check
+    await disconnect(old)
+    await site.lock_on(new, FIRST)
+    call(old, *"ACL SETUSER default +cluster|slots".split())
+    await disconnect(new)
+    await site.lock_on(new, FIRST)
+
+
 @pytest.mark.parametrize("replica_is", ["known", "recreated"])
 @on_site
 async def test_holders_follow_the_successor_of_a_frozen_primary_without_a_reload(site, replica_is):
