@@ -16,6 +16,8 @@ from support.sites import FIRST, SECOND, both, on_site, renewed
 from support.waiting import HANG_TIMEOUT, aeventually
 
 from aioredlock_c import Lock, ReadWriteLock, _core, stats
+from aioredlock_c._transport.cluster import NodeRoute
+from aioredlock_c._transport.slot_map import SlotMap
 
 pytestmark = pytest.mark.slow
 site = pods.site
@@ -209,6 +211,83 @@ async def test_only_the_first_connection_asks_for_the_node_ids(site):
         await site.lock_on(primary, FIRST)
         assert count(primary, "cluster|slots") - before == connections
         await disconnect(primary)
+
+
+# ---- stalls of clients without a socket_timeout ----
+
+
+@pytest.fixture
+def checked(monkeypatch):
+    """Shortens the wait for silent nodes, and lists the client of each check that has ended."""
+
+    async def check(slot_map, client, *rest, original=SlotMap.check):
+        try:
+            await original(slot_map, client, *rest)
+        finally:
+            clients.append(client)
+
+    clients = []
+    monkeypatch.setattr(NodeRoute, "reply_timeout", 1.0)
+    monkeypatch.setattr(SlotMap, "check", check)
+    return clients
+
+
+@pytest.mark.parametrize(("replicas", "name"), [(0, None), (0, NODE), (1, None)])
+@on_site
+async def test_a_stall_of_all_startup_nodes_causes_no_reload(site, checked, monkeypatch, replicas, name):
+    """With valkey-py, or redis-py before 7.2, that reload can leave an asyncio client without startup nodes."""
+    primary = site.found_cluster(name=name)
+    others = [site.add_replica(primary) for _ in range(replicas)]
+    await site.connect(primary, socket_timeout=None, socket_connect_timeout=None)
+    await site.lock_on(primary, FIRST)
+    for client in site.clients:
+        monkeypatch.setattr(type(client.nodes_manager), "initialize", mock.Mock())
+
+    def has_been_checked_repeatedly():
+        assert not any(client.nodes_manager.initialize.called for client in site.clients)
+        return all(checked.count(client) >= 3 for client in site.clients)
+
+    with contextlib.ExitStack() as stack:
+        for replica in others:
+            freeze(replica)
+            stack.callback(thaw, replica)
+        await lock_during_a_stall(site, primary, until=has_been_checked_repeatedly)
+
+
+@pytest.mark.usefixtures("checked")
+@on_site
+async def test_a_startup_name_is_asked_although_it_has_led_to_the_silent_node(site):
+    old = site.found_cluster()
+    await site.connect(old, socket_timeout=None, dynamic_startup_nodes=False)
+    await site.lock_on(old, FIRST)
+    site.names[SERVICE] = new = site.add_replica(old)
+    freeze(old)
+    promote(new)
+    await site.lock_on(new, FIRST)
+
+
+@on_site
+async def test_a_startup_node_that_was_silent_before_its_failover_is_asked_after_a_failback(site, checked):
+    """Checks never get as far as a former primary while a replica is silent."""
+    first = site.found_cluster()
+    second, replica = site.add_replica(first), site.add_replica(first)
+    options = {"password": site.password, "socket_timeout": None, "dynamic_startup_nodes": False}
+    site.clients = [each.RedisCluster(*first.address, **options) for each in (redis.asyncio, redis)]
+    await site.lock_on(first, FIRST)
+    await disconnect(first)
+    for node in first, second, replica:
+        freeze(node)
+    locking = asyncio.create_task(site.lock_on(second, FIRST, blocking_timeout=2 * HANG_TIMEOUT))
+    await aeventually(lambda: all(checked.count(client) >= 3 for client in site.clients), HANG_TIMEOUT)
+    thaw(second)
+    promote(second)
+    await locking
+    await disconnect(second)
+    thaw(first)
+    await aeventually(lambda: "connected" in call(first, "ROLE"), HANG_TIMEOUT)
+    freeze(second)
+    promote(first)
+    await site.lock_on(first, FIRST)
 
 
 # ---- an address that serves another cluster ----
