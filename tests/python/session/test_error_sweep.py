@@ -75,12 +75,13 @@ async def trial(server, proxy, is_protected, errors):
 @pytest.mark.parametrize(
     ("is_protected", "error"),
     [
-        pytest.param(False, None, id="drawn"),
+        pytest.param(False, ERRORS[0], id="OOM"),
         pytest.param(True, None, id="protected", marks=pytest.mark.slow),
-        *(pytest.param(False, each, id=each.split()[0], marks=pytest.mark.slow) for each in ERRORS),
+        *(pytest.param(False, each, id=each.split()[0], marks=pytest.mark.slow) for each in ERRORS[1:]),
     ],
 )
 def test_an_error_in_place_of_each_command(run, module_server, monkeypatch, is_protected, error):
+    """Without an `error`, one is drawn for each command."""
     reconnect_at_once(monkeypatch)
     if is_protected:
         end_grace_period(module_server)
