@@ -140,6 +140,36 @@ def test_closing_the_connection_during_an_error_reply_does_not_crash(key):
         run_clean(PRELUDE + CLOSE_DURING_ERROR_REPLY, node.host, node.port, key)
 
 
+CLOSE_BEFORE_TEXT_IS_COPIED = """
+import functools
+from aioredlock_c._session.session import Session
+
+async def main():
+    def record(session, text):
+        texts.append((text, session._ended))
+        return ""
+
+    client, texts = redis.asyncio.Redis(host=host, port=port, protocol=2), []
+    lock = Lock(client, key, timeout=3600)
+    await lock.acquire()
+    await asyncio.sleep(0)  # leaves the transport's callback
+    session, closing, reply = lock._arl_hold.session, aclose(client), b"-ERR some text\\r\\n"
+    closing.send(None)
+    Session._on_error_reply = record
+    session.get_buffer(-1)[: len(reply)] = reply
+    call_with_collection(functools.partial(session.buffer_updated, len(reply)), closing.close)
+    assert texts == [(b"ERR some text", True)], texts
+
+asyncio.run(main())
+"""
+
+
+@needs_collecting_allocations
+def test_the_text_of_a_reply_is_copied_before_a_finalizer_can_free_it(key):
+    with ScriptedServer(lambda asked: GOOD[asked.verb]) as server:
+        run_clean(PRELUDE + CLOSE_BEFORE_TEXT_IS_COPIED, server.host, server.port, key)
+
+
 def test_the_exception_handler_gets_the_error_of_an_unreferenced_task(run, any_server, key):
     """From Python 3.12 on, the handler runs in the task's context, so the session must have left that context."""
 
