@@ -12,13 +12,18 @@ from typing import Any
 import pytest
 import redis.asyncio
 from conftest import Run
-from support.clients import Client, client_of, close_client, free, held_by_another, value_of
+from support import fixtures
+from support.attempts import Attempts
+from support.clients import Client, client_of, close_client, free, held_by_another, make_client, value_of
+from support.losing import LONG_LEASE, skip_time
 from support.programs import run_program
 from support.servers import Server
 from support.tls import NAME, relay
-from support.waiting import aeventually
+from support.waiting import HANG_TIMEOUT, aeventually
 
 from aioredlock_c import Lock, Redisson, stats
+
+own_server = fixtures.own_server
 
 
 class NestableLoop(asyncio.SelectorEventLoop):
@@ -39,16 +44,18 @@ def run_nestable(main: Coroutine[Any, Any, None]) -> None:
 
 
 def run_nested(work: Coroutine[Any, Any, Any]) -> Any:
-    """Run a coroutine to completion inside a task, as nest_asyncio, Jupyter and debuggers do."""
+    """Run a coroutine to completion inside a task or callback, as nest_asyncio, Jupyter and debuggers do."""
     loop: Any = asyncio.get_running_loop()
     outer = asyncio.current_task()
     inner = loop.create_task(work)
-    asyncio.tasks._leave_task(loop, outer)  # type: ignore[arg-type]
+    if outer is not None:
+        asyncio.tasks._leave_task(loop, outer)
     try:
         while not inner.done():
             loop._run_once()
     finally:
-        asyncio.tasks._enter_task(loop, outer)  # type: ignore[arg-type]
+        if outer is not None:
+            asyncio.tasks._enter_task(loop, outer)
     return inner.result()
 
 
@@ -56,6 +63,36 @@ async def acquire_and_release(redis: Client, *keys: str) -> None:
     for key in keys:
         async with Lock(redis, key, blocking_timeout=5):
             pass
+
+
+@pytest.mark.portable
+@pytest.mark.mutual_exclusion
+@pytest.mark.parametrize(
+    "place", ["call write", "return write", "call _on_error_reply", "call _on_recovered", "call _arm"]
+)
+def test_a_nested_run_inside_the_sessions_own_work(own_server: Server, place: str) -> None:
+    """A signal handler or a log handler runs the loop. The interrupted work cannot finish before that run does."""
+
+    def handler(frame, event, _):
+        if f"{event} {frame.f_code.co_name}" == place and frame.f_back.f_code.co_name != "skip_time":
+            sys.setprofile(None)
+            nested.append(run_nested(attempts.assert_client_works()))
+
+    async def main() -> None:
+        if "_on_recovered" not in place:  # which follows a connection's first reply
+            assert await attempts.free()
+        sys.setprofile(handler)
+        await attempts.taken()
+        assert await attempts.free()
+        own_server.admin().script_flush()
+        assert await attempts.free()  # its release gets an error reply
+        skip_time(LONG_LEASE)  # the timer fires, and is set again
+        await aeventually(lambda: nested)
+        await attempts.assert_client_works()
+
+    nested = []
+    attempts = Attempts(client := make_client(own_server), own_server)
+    run_nestable(asyncio.wait_for(main(), HANG_TIMEOUT))
 
 
 @pytest.mark.slow
