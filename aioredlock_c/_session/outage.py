@@ -112,15 +112,15 @@ class Outage:
 
     def recovered(self) -> None:
         """End the outage: the server has answered a lock command."""
-        if self._logged:
-            log.warning("the lock server is back after %.1f s", clock.monotonic() - self._started_at)
         self._unproven_since = None
         self._failures = 0
-        self._logged = False
+        was_logged, self._logged = self._logged, False
         self.error = None  # a later outage must not raise this one's error
         client = self._route.client_of(self._session.pool())
         if client is not None:
             _served_clients.set(client, True)
+        if was_logged:  # last, because a log handler may use a lock
+            log.warning("the lock server is back after %.1f s", clock.monotonic() - self._started_at)
 
     def error_of(self, subject: str, cause: Cause, reply: str | Exception | None) -> Exception:
         """Return the exception for a failed lock operation, from the client's own library.

@@ -7,6 +7,7 @@ import contextlib
 import sys
 from collections.abc import Coroutine
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ from support.attempts import Attempts
 from support.clients import Client, client_of, close_client, free, held_by_another, make_client, value_of
 from support.losing import LONG_LEASE, skip_time
 from support.programs import run_program
+from support.proxied import proxy_before
 from support.servers import Server
 from support.tls import NAME, relay
 from support.waiting import HANG_TIMEOUT, aeventually
@@ -68,19 +70,18 @@ async def acquire_and_release(redis: Client, *keys: str) -> None:
 @pytest.mark.portable
 @pytest.mark.mutual_exclusion
 @pytest.mark.parametrize(
-    "place", ["call write", "return write", "call _on_error_reply", "call _on_recovered", "call _arm"]
+    "place", ["call write", "return write", "call _on_error_reply", "call _arm from _on_timer"]
 )
 def test_a_nested_run_inside_the_sessions_own_work(own_server: Server, place: str) -> None:
-    """A signal handler or a log handler runs the loop. The interrupted work cannot finish before that run does."""
+    """A signal handler runs the loop. The interrupted work cannot finish before that run does."""
 
     def handler(frame, event, _):
-        if f"{event} {frame.f_code.co_name}" == place and frame.f_back.f_code.co_name != "skip_time":
+        if f"{event} {frame.f_code.co_name} from {frame.f_back.f_code.co_name}".startswith(place):
             sys.setprofile(None)
             nested.append(run_nested(attempts.assert_client_works()))
 
     async def main() -> None:
-        if "_on_recovered" not in place:  # which follows a connection's first reply
-            assert await attempts.free()
+        assert await attempts.free()
         sys.setprofile(handler)
         await attempts.taken()
         assert await attempts.free()
@@ -91,8 +92,30 @@ def test_a_nested_run_inside_the_sessions_own_work(own_server: Server, place: st
         await attempts.assert_client_works()
 
     nested = []
-    attempts = Attempts(client := make_client(own_server), own_server)
+    attempts = Attempts(make_client(own_server), own_server)
     run_nestable(asyncio.wait_for(main(), HANG_TIMEOUT))
+
+
+def test_a_log_handler_can_lock_when_the_server_is_back(own_server: Server, monkeypatch) -> None:
+    def warning(message, *_):
+        if "is back" in message:
+            messages.append(message)
+            if len(messages) == 1:
+                results.append(run_nested(attempts.free()))
+
+    async def main() -> None:
+        assert await attempts.free()
+        proxy.errors = {len(proxy.requests): "LOADING Redis is loading the dataset in memory"}
+        async with attempts.lock():
+            await aeventually(lambda: results)
+        assert results == [True] and len(messages) == 1
+
+    messages, results = [], []
+    monkeypatch.setattr("aioredlock_c._session.outage.LOG_THRESHOLD", 0)
+    monkeypatch.setattr("aioredlock_c._session.outage.log", SimpleNamespace(warning=warning))
+    with proxy_before(own_server) as proxy:
+        attempts = Attempts(make_client(proxy), own_server)
+        run_nestable(asyncio.wait_for(main(), HANG_TIMEOUT))
 
 
 @pytest.mark.slow
