@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Generator, Iterable
 from typing import Generic, Protocol, TypeVar
 
+from .._compat.event_loop import ReleaseEvent
 from .._core import Operation
 from .._session.session import Session
 from .._session.silence import wait_for_reply
@@ -61,7 +62,7 @@ class Batch:
         self.errors: list[BaseException] = []  # the exceptions of the operations so far
         self._running = 0
         self._sessions: set[Session] = set()
-        self._finished = asyncio.Event()
+        self._finished = ReleaseEvent()
 
     def start(self, hold: KeyHold, operation: Operation[object]) -> None:
         """Start an operation of `hold` now."""
