@@ -1,4 +1,4 @@
-"""The server replies with an error in place of each command, while other acquires overlap (rule 12)."""
+"""The server sends an error in place of each reply, or pushes before it, while other acquires overlap (rule 12)."""
 
 import asyncio
 import contextlib
@@ -17,6 +17,7 @@ from support.seed import SEED
 from support.waiting import aeventually, iterations
 
 from aioredlock_c import Lock, _core, protect_locks
+from aioredlock_c._transport.resp import packed
 
 module_server = fixtures.module_server
 
@@ -28,10 +29,13 @@ ERRORS = (
     "NOSCRIPT No matching script. Please use EVAL.",
     "ERR an error that no client knows",
 )
+ARRAY = packed("message", "arl:1", "x")  # a message as Kvrocks sends it, even in RESP3
+PUSHES = {"message": b">" + ARRAY[1:], "array": ARRAY, "other": b">2\r\n$10\r\ninvalidate\r\n_\r\n"}
+USERS = {"queueing": "+@all", "polling": "+@all -@list"}  # both subscribe
 
 
 async def wait_renew_and_release(client, attempts, proxy):
-    lock = Lock(client, attempts.lock().name, lease=LONG_LEASE, thread_local=False)
+    lock = Lock(client, attempts.lock().name, lease=LONG_LEASE, sleep=0.005, thread_local=False)
     attempts.take(lock)
     waiter = asyncio.ensure_future(lock.acquire())
     await aeventually(
@@ -45,9 +49,9 @@ async def wait_renew_and_release(client, attempts, proxy):
             await held.reacquire()
 
 
-async def trial(server, proxy, is_protected, errors):
+async def trial(server, proxy, is_protected, errors, **options):
     """Use a new client while `errors` replace its commands. Return the verbs of its commands."""
-    async with via(proxy) as client:
+    async with via(proxy, **options) as client:
         if is_protected:
             protect_locks(client, replicas=0, grace=LONG_LEASE)
         attempts = Attempts(client, server)
@@ -96,3 +100,27 @@ def test_an_error_in_place_of_each_command(run, module_server, monkeypatch, is_p
             run(functools.partial(trial, module_server, proxy, is_protected, errors))
             unused += len(errors)
         assert unused < len(verbs) / 2  # the number of commands depends on how they are batched
+
+
+@pytest.mark.mutual_exclusion
+@pytest.mark.usefixtures("no_concurrent_attempts")
+@pytest.mark.parametrize("count", [1, *(pytest.param(each, marks=pytest.mark.slow) for each in (2, 3))])
+@pytest.mark.parametrize("kind", ["message", "array", pytest.param("other", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("user", ["polling", pytest.param("queueing", marks=pytest.mark.slow)])
+def test_pushes_before_each_reply_of_a_new_connection(run, module_server, monkeypatch, user, kind, count):
+    """The client library reads the replies before the probe, when nothing is subscribed yet."""
+    reconnect_at_once(monkeypatch)
+    module_server.admin().execute_command("ACL SETUSER", user, *f"on >sesame ~* &* {USERS[user]}".split())
+    with proxy_before(module_server) as proxy:
+        use_client = functools.partial(
+            trial, module_server, proxy, False, {}, username=user, password="sesame"
+        )
+        verbs = run(use_client)
+        assert "SUBSCRIBE" in verbs and ("JOIN" in verbs) == (user == "queueing")
+        first_attempt = verbs.index("TRY")
+        for index in range(verbs.index("PROBE"), first_attempt + 2):
+            print(index, verbs[index])  # shown after a failure
+            proxy.opened, proxy.pushes = 0, {index: count * PUSHES[kind]}
+            run(use_client)
+            ends_connection = kind == "array" and index >= first_attempt
+            assert not proxy.pushes and proxy.opened == 1 + ends_connection
