@@ -11,7 +11,7 @@ import redis
 import redis.asyncio
 from support import pods
 from support.clusters import call
-from support.pods import ADVISED, SERVICE, forget, freeze, promote, thaw
+from support.pods import ADVISED, SERVICE, forget, freeze, id_of, promote, thaw
 from support.sites import FIRST, SECOND, both, on_site, renewed
 from support.waiting import HANG_TIMEOUT, aeventually
 
@@ -266,6 +266,46 @@ async def test_a_startup_name_is_asked_although_it_has_led_to_the_silent_node(si
     await site.lock_on(new, FIRST)
 
 
+@pytest.mark.usefixtures("checked")
+@on_site
+async def test_one_silent_startup_node_does_not_prevent_a_reload(site):
+    site.names[SERVICE] = old = site.found_cluster()
+    options = {"password": site.password, "socket_timeout": None, "dynamic_startup_nodes": False}
+    site.clients = [
+        each.RedisCluster(
+            startup_nodes=[each.cluster.ClusterNode(host, old.port) for host in (SERVICE, old.host)],
+            **options,
+        )
+        for each in (redis.asyncio, redis)
+    ]
+    await site.lock_on(old, FIRST)
+    site.names[SERVICE] = new = site.add_replica(old)
+    freeze(old)
+    promote(new)
+    with mock.patch("random.shuffle"):  # a reload that began with the silent node would never end
+        await site.lock_on(new, FIRST)
+
+
+@pytest.mark.skipif(redis.VERSION < (8, 2), reason="a reload of earlier versions asks only the startup nodes")
+@pytest.mark.usefixtures("checked")
+@on_site
+async def test_a_reload_gets_past_the_silent_startup_node_to_one_that_has_replied(site):
+    """Locks do not believe the successor, which has joined after their first check and has forgotten the old node."""
+    old = site.found_cluster()
+    options = {"password": site.password, "dynamic_startup_nodes": False}
+    site.clients = [each.RedisCluster(*old.address, **options) for each in (redis.asyncio, redis)]
+    await site.lock_on(old, FIRST)
+    await disconnect(old)
+    new = site.add_replica(old)
+    await site.clients[0].nodes_manager.initialize()
+    site.clients[1].nodes_manager.initialize()
+    old_id = id_of(old)
+    freeze(old)
+    promote(new)
+    call(new, "CLUSTER FORGET", old_id)
+    await site.lock_on(new, FIRST, blocking_timeout=2 * HANG_TIMEOUT)
+
+
 @on_site
 async def test_a_startup_node_that_was_silent_before_its_failover_is_asked_after_a_failback(site, checked):
     """Checks never get as far as a former primary while a replica is silent."""
@@ -328,6 +368,18 @@ async def test_a_short_stall_does_not_lead_locks_to_another_cluster(site, dynami
         return count(stranger, "cluster|slots") >= 6
 
     await lock_during_a_stall(site, primary, until=has_been_asked_repeatedly)
+
+
+@on_site
+async def test_a_reply_of_another_cluster_causes_no_reload_of_a_stalled_asyncio_client(
+    site, checked, monkeypatch
+):
+    primary, stranger = await cluster_and_stranger(site, socket_timeout=None, dynamic_startup_nodes=False)
+    monkeypatch.setattr("aioredlock_c._clients.cluster.startup_addresses", lambda _: {primary.address})
+    client = site.clients[0]
+    monkeypatch.setattr(type(client.nodes_manager), "initialize", reload := mock.Mock())
+    await lock_during_a_stall(site, primary, until=lambda: reload.called or checked.count(client) >= 3)
+    assert count(stranger, "cluster|slots") and not reload.called
 
 
 @pytest.mark.mutual_exclusion
