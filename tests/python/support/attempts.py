@@ -36,9 +36,9 @@ class Attempts:
             await lock.release()
         return is_granted
 
-    async def taken(self):
+    async def taken(self, wait=None):
         self.take(lock := self.lock())
-        assert_exclusive(not await lock.acquire(blocking=False))
+        assert_exclusive(not await lock.acquire(blocking=wait is not None, blocking_timeout=wait))
 
     async def burst(self):
         """Return the results or errors of several attempts. Any shift of replies among them grants a taken lock."""
