@@ -13,6 +13,7 @@ import traceback
 from collections.abc import Callable
 
 from .._core import _leak, _set_signal_test
+from .greenlets import native_lock
 
 _threads_forbidden = False
 
@@ -54,6 +55,32 @@ def start_thread(thread: threading.Thread) -> None:
         if error.__context__ is not None and error.__context__ is not already_handling:
             raise error.__context__ from None
         raise
+
+
+def limit_start_wait(thread: threading.Thread, seconds: float) -> None:
+    """Make `start()` wait at most `seconds` for one of our new threads, which may then not count as alive yet."""
+    thread._started = _Started(seconds)  # type: ignore[attr-defined]
+
+
+class _Started(threading.Event):
+    """Replaces the private event for which `Thread.start()` waits.
+
+    The new thread can also get stuck while it has the event's mutex, which even a wait with a timeout needs. The wait
+    therefore uses a lock of its own.
+    """
+
+    def __init__(self, seconds: float) -> None:
+        super().__init__()
+        self._seconds = seconds
+        self._starting = native_lock()
+        self._starting.acquire()
+
+    def set(self) -> None:
+        super().set()
+        self._starting.release()
+
+    def wait(self, timeout: float | None = None) -> bool:
+        return self.is_set() or self._starting.acquire(timeout=self._seconds)
 
 
 def raised_by_signal_handler(error: BaseException) -> bool:
