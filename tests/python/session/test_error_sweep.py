@@ -89,6 +89,7 @@ def test_an_error_in_place_of_each_command(run, module_server, monkeypatch, is_p
     reconnect_at_once(monkeypatch)
     if is_protected:
         end_grace_period(module_server)
+        end_grace_period(module_server, "arl-term")  # the client uses this key if NOPERM refuses the other
     generator = random.Random(SEED)
     with proxy_before(module_server) as proxy:
         verbs = run(lambda: trial(module_server, proxy, is_protected, {}))
