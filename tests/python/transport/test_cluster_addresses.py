@@ -286,7 +286,7 @@ async def test_one_silent_startup_node_does_not_prevent_a_reload(site):
         await site.lock_on(new, FIRST)
 
 
-@pytest.mark.skipif(redis.VERSION < (8, 2), reason="a reload of earlier versions asks only the startup nodes")
+@pytest.mark.skipif(redis.VERSION < (8, 2, 1), reason="earlier reloads ask only the startup nodes")
 @pytest.mark.usefixtures("checked")
 @on_site
 async def test_a_reload_gets_past_the_silent_startup_node_to_one_that_has_replied(site):
@@ -370,13 +370,16 @@ async def test_a_short_stall_does_not_lead_locks_to_another_cluster(site, dynami
     await lock_during_a_stall(site, primary, until=has_been_asked_repeatedly)
 
 
+@pytest.mark.parametrize(("is_sync", "version"), [(False, "8.2.1"), (True, "8.2.0"), (True, "99.99.99")])
 @on_site
-async def test_a_reply_of_another_cluster_causes_no_reload_of_a_stalled_asyncio_client(
-    site, checked, monkeypatch
+async def test_a_reply_of_another_cluster_causes_no_reload_that_would_wait_for_a_stall(
+    site, checked, monkeypatch, is_sync, version
 ):
+    """Such a reload can close connections that the application is using."""
+    monkeypatch.setattr(redis, "__version__", version)
     primary, stranger = await cluster_and_stranger(site, socket_timeout=None, dynamic_startup_nodes=False)
     monkeypatch.setattr("aioredlock_c._clients.cluster.startup_addresses", lambda _: {primary.address})
-    client = site.clients[0]
+    client = site.clients[is_sync]
     monkeypatch.setattr(type(client.nodes_manager), "initialize", reload := mock.Mock())
     await lock_during_a_stall(site, primary, until=lambda: reload.called or checked.count(client) >= 3)
     assert count(stranger, "cluster|slots") and not reload.called
