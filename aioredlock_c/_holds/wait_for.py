@@ -1,0 +1,86 @@
+"""Make `on_lost="cancel"` work on CPython 3.11 as it does on 3.12. Delete this file with the support for 3.11.
+
+Before 3.12, `asyncio.wait_for` swallows a cancellation if its awaitable is done when the task wakes up. redis-py sends
+each command that way if the client has a `socket_timeout`, which is the default from version 8 on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable, Iterator
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
+
+from ..exceptions import LockLostError
+
+
+class WaitForWatcher:
+    """Notices if `wait_for` swallows the cancellation of a block. Create it as the block begins."""
+
+    def __init__(self) -> None:
+        self._earlier_error = id(sys.exc_info()[1])  # the block may be a retry in an `except` clause
+
+    def repeat_if_swallowed(
+        self, task: asyncio.Task[object], cancel: Callable[[LockLostError], None], loss: LockLostError
+    ) -> None:
+        """Call `cancel(loss)` if the task is in `wait_for`, and that swallows the cancellation just requested.
+
+        No code of the application has then seen it, so another request cannot interrupt its handling.
+        """
+        if sys.version_info >= (3, 12) or not (chain := list(_awaits(task))):
+            return
+        waiting = chain[-1]
+        if not isinstance(waiting, CoroutineType) or (frame := waiting.cr_frame) is None:
+            return
+        if frame.f_globals is not vars(asyncio.tasks) or frame.f_code.co_name != "wait_for":
+            return
+        if "waiter" not in frame.f_locals:  # it has no timeout, and only passes the cancellation on
+            return
+        awaited = frame.f_locals["fut"]
+
+        def check() -> None:
+            # The task has taken one step. To raise the cancellation, wait_for needs another.
+            if waiting.cr_frame is not None or not awaited.done() or awaited.cancelled():
+                return
+            if isinstance(awaited.exception(), asyncio.CancelledError):  # a cancelled gather() ends that way
+                return
+            if not self._is_cleaning_up(task, loss):
+                cancel(loss)
+
+        task.get_loop().call_soon(check)
+
+    def _is_cleaning_up(self, task: asyncio.Task[object], loss: LockLostError) -> bool:
+        """Tell whether the task is in `except`, `finally` or `__aexit__` because `ensure_held()` has raised."""
+        # No attribute leads to the exception that a suspended coroutine is handling.
+        handled = (_referents(each)[-1] for each in _awaits(task))
+        return any(
+            isinstance(error, LockLostError)
+            and error.lock_name == loss.lock_name
+            and id(error) != self._earlier_error
+            for error in handled
+        )
+
+
+def _awaits(task: asyncio.Task[object]) -> Iterator[object]:
+    """Yield the coroutines and generators in which a task is suspended, from the outermost to any unknown wrapper."""
+    awaitable: object = task.get_coro()
+    while True:
+        if isinstance(awaitable, CoroutineType):
+            yield awaitable
+            awaitable = awaitable.cr_await
+        elif isinstance(awaitable, AsyncGeneratorType):
+            yield awaitable
+            awaitable = awaitable.ag_await
+        elif isinstance(awaitable, GeneratorType):
+            yield awaitable
+            awaitable = awaitable.gi_yieldfrom
+        elif type(awaitable).__name__ in ("anext_awaitable", "async_generator_asend", "coroutine_wrapper"):
+            awaitable = _referents(awaitable)[0]  # no attribute leads to what they wrap
+        else:
+            return
+
+
+def _referents(owner: object) -> list[object]:
+    import gc  # importing the package loads no further module
+
+    return gc.get_referents(owner)
