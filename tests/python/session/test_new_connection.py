@@ -10,10 +10,11 @@ import pytest
 import redis.exceptions
 from conftest import Run, keys_left
 from redis.crc import key_slot
-from support.clients import Client
+from support.clients import Client, client_of
 from support.proxied import proxy_before, via
 from support.scripted_server import CLOSE, GOOD, Asked, ScriptedServer
 from support.servers import Server, found_binaries, running_server
+from support.waiting import EVENT_TIMEOUT
 
 from aioredlock_c import Lock, Redisson, Relay
 from aioredlock_c._keys import queue_key
@@ -141,6 +142,28 @@ def test_no_lock_is_acquired_on_a_server_without_lua(run: Run, key: str) -> None
             assert not server.of("TRY")
 
     run(main)
+
+
+def test_each_acquire_fails_on_a_loop_that_refuses_set_protocol(any_server, key, monkeypatch):
+    """The transports of rloop do that."""
+    transport_class = asyncio.selector_events._SelectorSocketTransport
+    refused, accept = [], transport_class.set_protocol
+
+    def set_protocol(transport, protocol):
+        if not isinstance(protocol, asyncio.StreamReaderProtocol):
+            refused.append(transport)
+            raise NotImplementedError("set_protocol")
+        accept(transport, protocol)
+
+    async def main():
+        async with client_of(any_server) as client:
+            for _ in range(2):
+                with pytest.raises(NotImplementedError, match="set_protocol"):
+                    await asyncio.wait_for(Lock(client, key).acquire(), EVENT_TIMEOUT)
+        assert refused and all(transport.is_closing() for transport in refused)
+
+    monkeypatch.setattr(transport_class, "set_protocol", set_protocol)
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize("name", ["a", "a{b}", "{}a", "a}", "a}b{c}", "{a", "a{}{b}", "{{a}}"])
