@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ctypes
+
 import pytest
 from conftest import keys_left
 from support.programs import run_clean
@@ -218,3 +220,33 @@ import aioredlock_c, signal
 run(main())
 """
     assert run_clean(HEAD + source, loop_kind, any_server.port, key) == ""
+
+
+@pytest.mark.skipif(
+    not hasattr(ctypes.CDLL(None), "_Fork"), reason="only _Fork() copies a process without running any hook"
+)
+def test_copies_of_a_memory_snapshot_get_different_tokens():
+    """With equal tokens, each copy would take the other's key for its own. Nothing tells a copy that it is one."""
+    source = """
+import asyncio, ctypes, os, sys
+from aioredlock_c import Lock, Relay
+
+async def execute(verb, *arguments):
+    if verb == "SET":
+        os.write(1, arguments[1] + b"\\n")
+    return True if verb == "SET" else 1
+
+async def use_lock():
+    async with Lock(relay, "job", timeout=60):
+        pass
+
+loop, relay = asyncio.new_event_loop(), Relay(execute)
+loop.run_until_complete(use_lock())
+if copy := ctypes.PyDLL(None)._Fork():
+    os.waitpid(copy, 0)
+for _ in range(3):
+    loop.run_until_complete(use_lock())
+os._exit(0)
+"""
+    tokens = run_clean(source).split()
+    assert len(tokens) == len(set(tokens)) == 7
