@@ -5,7 +5,9 @@ from contextlib import aclosing, closing
 
 import pytest
 from support.fixtures import needs_cancel
+from support.losing import LONG_LEASE, outlive
 from support.programs import run_clean
+from support.waiting import iterations
 
 from aioredlock_c import Lock, LockLostError, LockNotAcquiredError, MultiLock, ReadWriteLock, RLock, sync
 
@@ -44,6 +46,44 @@ def test_only_lock_excludes_a_second_stream_on_the_same_thread(any_server, key):
     assert first_chunks(lambda: sync.ReadWriteLock(redis, key).write) == ("chunk", "chunk")
     with pytest.raises(LockNotAcquiredError):
         first_chunks(lambda: sync.Lock(redis, key, blocking=False))
+
+
+@needs_cancel
+@pytest.mark.portable
+@pytest.mark.parametrize("is_around_block", [False, True])
+def test_only_a_clean_up_around_the_block_survives_the_cancellation(run, any_server, key, is_around_block):
+    cleaned_up = []
+
+    async def main(redis):
+        lock = Lock(redis, key, lease=LONG_LEASE, stall_limit=0, on_lost="cancel")
+
+        def work():
+            outlive(any_server, lock)
+            lock.ensure_held()
+
+        async def clean_up():
+            await iterations(20)
+            cleaned_up.append(await redis.ping())
+
+        async def inside():
+            async with lock:
+                try:
+                    work()
+                finally:
+                    await clean_up()
+
+        async def around():
+            try:
+                async with lock:
+                    work()
+            finally:
+                await clean_up()
+
+        with pytest.raises(LockLostError):
+            await (around() if is_around_block else inside())
+
+    run(main, any_server)
+    assert bool(cleaned_up) == is_around_block
 
 
 @needs_cancel
