@@ -37,6 +37,7 @@ class Work:
         self._running = []
         for module in modules:
             module.asyncio = types.SimpleNamespace(sleep=self._work)
+            module.range = lambda count: [0]  # one step
 
     async def _work(self, seconds):
         self._running.append(asyncio.Event())
