@@ -51,7 +51,7 @@ def test_a_cron_job_that_hangs_is_ended_and_done_by_the_next_machine(own_server:
     async def main() -> None:
         started = asyncio.Event()
 
-        async def hang() -> None:
+        async def hang(lock: Lock) -> None:
             started.set()
             try:
                 await asyncio.Event().wait()
@@ -59,7 +59,7 @@ def test_a_cron_job_that_hangs_is_ended_and_done_by_the_next_machine(own_server:
                 await asyncio.to_thread(own_server.admin().ping)  # cleanup that awaits
                 steps.append("cancelled")
 
-        async def succeed() -> None:
+        async def succeed(lock: Lock) -> None:
             steps.append("done")
 
         first.job, first.JOB_TIMEOUT, second.job = hang, 1, succeed
