@@ -1,7 +1,12 @@
 """The Django application `shop` of the manual."""
 
+import signal
+
+import psutil
 import pytest
+import redis
 from support import fixtures
+from support.waiting import HANG_TIMEOUT, eventually
 
 own_server, programs = fixtures.own_server, fixtures.programs
 
@@ -207,6 +212,11 @@ if "lose" in sys.argv:
     created = []
     payments.Lock = lambda *args, **options: created.append(Lock(*args, **options)) or created[0]
     django.db.models.signals.post_save.connect(lose_lock)
+if "pause" in sys.argv:
+    import functools, signal
+    logging.disable(logging.WARNING)
+    payments.Lock = functools.partial(Lock, lease=4)
+    django.db.models.signals.post_save.connect(lambda **_: os.kill(os.getpid(), signal.SIGSTOP), weak=False)
 watch_locks(after_release)
 try:
     Client().post("/withdraw/1", {"amount": 30})
@@ -244,3 +254,15 @@ def test_a_lost_lock_rolls_the_transaction_back(programs):
         "LockLostError",
         "committed 100",
     ]
+
+
+@pytest.mark.slow
+@pytest.mark.portable
+def test_a_pause_that_outlasts_the_lease_rolls_the_transaction_back(own_server, programs):
+    program = programs.python("-c", SETUP + WITHDRAW, programs.source_of("shop/payments.py"), "pause")
+    process = psutil.Process(program.process.pid)
+    eventually(lambda: process.status() == psutil.STATUS_STOPPED, 90)
+    with redis.Redis(*own_server.address, db=1) as admin:
+        eventually(lambda: not admin.exists("lock:account:1"), HANG_TIMEOUT)
+    process.send_signal(signal.SIGCONT)
+    assert (program.wait(), program.lines) == (0, ["LockLostError", "committed 100"])
