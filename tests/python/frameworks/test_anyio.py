@@ -1,12 +1,14 @@
 """Locks under anyio, whose cancel scopes cancel a task again at every await."""
 
+import asyncio
 import threading
+from importlib.metadata import version
 
 import pytest
 import redis
 from support.clients import client_of
 from support.fixtures import needs_cancel
-from support.waiting import aeventually
+from support.waiting import aeventually, iterations
 
 from aioredlock_c import Lock, LockLostError, MultiLock, ReadWriteLock, Redisson, Semaphore, stats, sync
 
@@ -98,19 +100,34 @@ def test_a_loss_in_a_child_task_fails_its_task_group(run_anyio, any_server, key)
 
 @needs_cancel
 def test_a_loss_does_not_stop_a_worker_thread(run_anyio, any_server, key):
-    resume, finished = threading.Event(), threading.Event()
+    """Since anyio 4.17, the cancelled task waits for the thread. Before, it leaves the thread behind."""
+    waits_for_thread = tuple(map(int, version("anyio").split(".")[:2])) >= (4, 17)
+    interrupted, resume, finished = threading.Event(), threading.Event(), threading.Event()
 
     def work(lock):
         anyio.from_thread.run(lose, any_server, lock)
         resume.wait(30)
         finished.set()
 
-    async def main(client):
-        with pytest.raises(LockLostError):
-            async with Lock(client, key, on_lost="cancel") as lock:
+    async def hold(client):
+        async with Lock(client, key, on_lost="cancel") as lock:
+            try:
                 await anyio.to_thread.run_sync(work, lock)
-        assert not finished.is_set()
-        resume.set()
+                await anyio.sleep_forever()
+            finally:
+                interrupted.set()
+
+    async def main(client):
+        holder = asyncio.create_task(hold(client))
+        try:
+            await aeventually(lambda: holder.cancelling() or interrupted.is_set())
+            await iterations(20)
+            assert interrupted.is_set() != waits_for_thread
+            assert not finished.is_set()
+        finally:
+            resume.set()
+        with pytest.raises(LockLostError):
+            await holder
         await aeventually(finished.is_set)
 
     run_anyio(main)
