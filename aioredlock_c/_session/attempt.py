@@ -18,6 +18,7 @@ from .misconfiguration import compare_settings
 from .probe import NO_CHANNEL, can_queue, renewal_refusal
 from .proof import Proof
 from .protection import Protection
+from .receipts import ReceiptTrial
 from .term_key import find_term_key
 
 QUEUE_PROBES = 2  # connections that the queue probe may break before an attempt continues without the queue
@@ -46,7 +47,7 @@ class ConnectionAttempts:
 
     async def make(self) -> Link:
         """Open and probe a connection. Start again if the probe breaks it, its address moves, or the process forks."""
-        queue_probes, has_started_over = QUEUE_PROBES, False
+        queue_probes, receipts, has_started_over = QUEUE_PROBES, ReceiptTrial(), False
         while True:
             forks, lookup = _process.fork_count(), Lookup(self._session, by_loop=True)
             link = await self._open(lookup)
@@ -55,7 +56,7 @@ class ConnectionAttempts:
             if self._route.address is not None:
                 watchdog.wake(self._session)  # with Sentinel, that thread listens for failovers
             try:
-                link, channel = await self._probe(link, queue=queue_probes > 0)
+                link, channel = await self._probe(link, receipts, queue=queue_probes > 0)
                 # Only once, because a name may change faster than a slow network lets us connect.
                 has_moved = not has_started_over and await lookup.address_has_moved(link)
             except BaseException:
@@ -66,7 +67,7 @@ class ConnectionAttempts:
             elif channel is None:  # the probe of the queue has broken the connection
                 queue_probes -= 1
             elif forks == _process.fork_count():  # otherwise a child has a copy of the socket
-                return link._replace(channel=channel)
+                return link._replace(channel=channel, has_receipts=receipts.has_passed)
             reset(link.transport, shared=True)
 
     async def _open(self, lookup: Lookup) -> Link:
@@ -79,12 +80,14 @@ class ConnectionAttempts:
                 lookup.answer([])
             raise
 
-    async def _probe(self, link: Link, queue: bool) -> tuple[Link, int | None]:
+    async def _probe(self, link: Link, receipts: ReceiptTrial, queue: bool) -> tuple[Link, int | None]:
         """Run the checks for a new connection. Return the link with their findings, and the result of `can_queue`."""
         route, protection, name = self._route, self._protection, self._name
         await self._proof.require(link, name)
         owner = "" if route.is_cluster else owner_channel_prefix(self._session._tag) + process()
-        channel = await can_queue(link, route, name, queue, None if protection else self._client, owner)
+        channel = await can_queue(
+            link, route, name, queue, None if protection else self._client, owner, receipts
+        )
         if channel == NO_CHANNEL:
             link = link._replace(refusal=await renewal_refusal(link, route, name))
         if channel is not None and protection is not None:
