@@ -29,8 +29,10 @@ from ..._primitives.read_write import scripts as reader_scripts
 from ..._primitives.semaphore import scripts as board_scripts
 from ..._primitives.semaphore.permits import MAX_WITHOUT_BOARD
 from ..._session.probe import CAN_QUEUE, QUEUE_LIST_COMMANDS, pubsub_commands
+from ..._session.receipts import ReceiptTrial
 from ..._session.shards import has_unreachable_channels
 from ..._transport.renewability import CAN_RENEW
+from ..._transport.resp import Link
 from .findings import Finding, Status
 from .scratch import DECLARE, Scratch, denies_key
 
@@ -135,7 +137,7 @@ async def queue(scratch: Scratch) -> Finding:
     await node.close()
     for reply in reversed(replies):  # the error of a plain command is clearer than that of a script
         if isinstance(reply, RedisError):
-            verbs = ["hello", subscribe, publish, f"pubsub|{numsub}", *QUEUE_LIST_COMMANDS]
+            verbs = ["hello", subscribe, "ping", publish, f"pubsub|{numsub}", *QUEUE_LIST_COMMANDS]
             remedy = f"{_allow(verbs)} &{CHANNEL_PATTERN}"
             if is_cluster:
                 remedy += " ~{NAME*, on Redis 7 or later"
@@ -143,6 +145,20 @@ async def queue(scratch: Scratch) -> Finding:
                 remedy += " ~NAME*"
             return scratch.problem("queue", Status.WARNING, effect, reply, remedy)
     return Finding("queue", Status.OK, "waiters queue on the server")
+
+
+async def receipts(scratch: Scratch, link: Link, seconds: float) -> Finding | None:
+    """Ask for a receipt on a new lock connection, as its probe does. Return None if that works."""
+    is_cluster, key = scratch.database.is_cluster, scratch.database.queue_key(scratch.name)
+    trial, (*_, subscribe) = ReceiptTrial(), pubsub_commands(is_cluster)
+    # The probe of a cluster client ends early at an address with several shards.
+    if not (is_cluster and await has_unreachable_channels(scratch.node.attempt, key, scratch.serves)):
+        await trial.send(link, [("HELLO", 3), (subscribe, scratch.random_name(CHANNEL_PREFIX))], seconds)
+    if trial.has_passed:
+        return None
+    message = "receipts are off, so a reply that answers the wrong command is not detected"
+    remedy = "allow +ping +hello, without renaming; if this is a proxy, connect to the server itself"
+    return Finding("receipts", Status.WARNING, message, remedy)
 
 
 async def fencing(scratch: Scratch) -> Finding:
