@@ -64,6 +64,9 @@ class WaitForWatcher:
 def _awaits(task: asyncio.Task[object]) -> Iterator[object]:
     """Yield the coroutines and generators in which a task is suspended, from the outermost to any unknown wrapper."""
     awaitable: object = task.get_coro()
+    # The task may be running a nested event loop. Asking a running coroutine what it awaits can crash CPython 3.11.
+    if getattr(awaitable, "cr_running", getattr(awaitable, "gi_running", True)):
+        return
     while True:
         if isinstance(awaitable, CoroutineType):
             yield awaitable
