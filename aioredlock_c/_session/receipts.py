@@ -50,8 +50,11 @@ class ReceiptTrial:
         self.has_passed = strings_in([echo]) == [SAMPLE_RECEIPT]
         if self.has_passed or isinstance(replies[-1], Exception):
             return replies
-        if isinstance(echo, Exception) or SAMPLE_RECEIPT in strings_in(replies):
-            self._may_ping = False  # a proxy has dropped it, disconnected, or answered it out of turn
+        if isinstance(echo, Exception) or {SAMPLE_RECEIPT, b"PONG"}.intersection(strings_in(replies)):
+            log.info(
+                "the reply to PING was missing or out of turn, so the next lock connection has no receipts"
+            )
+            self._may_ping = False
         elif isinstance(echo, list) and b"pong" not in map(bytes.lower, strings_in(echo)):
             warn_of_wrong_receipt()  # this is the reply to an earlier command
         else:  # PING is refused, or does not return its argument alone
