@@ -29,10 +29,10 @@ from ..._primitives.read_write import scripts as reader_scripts
 from ..._primitives.semaphore import scripts as board_scripts
 from ..._primitives.semaphore.permits import MAX_WITHOUT_BOARD
 from ..._session.probe import CAN_QUEUE, QUEUE_LIST_COMMANDS, pubsub_commands
-from ..._session.receipts import ReceiptTrial
+from ..._session.receipts import SAMPLE_RECEIPT, ReceiptTrial
 from ..._session.shards import has_unreachable_channels
 from ..._transport.renewability import CAN_RENEW
-from ..._transport.resp import Link
+from ..._transport.resp import Link, strings_in
 from .findings import Finding, Status
 from .scratch import DECLARE, Scratch, denies_key
 
@@ -147,14 +147,24 @@ async def queue(scratch: Scratch) -> Finding:
     return Finding("queue", Status.OK, "waiters queue on the server")
 
 
-async def receipts(scratch: Scratch, link: Link, seconds: float) -> Finding | None:
-    """Ask for a receipt on a new lock connection, as its probe does. Return None if that works."""
-    is_cluster, key = scratch.database.is_cluster, scratch.database.queue_key(scratch.name)
-    trial, (*_, subscribe) = ReceiptTrial(), pubsub_commands(is_cluster)
-    # The probe of a cluster client ends early at an address with several shards.
-    if not (is_cluster and await has_unreachable_channels(scratch.node.attempt, key, scratch.serves)):
+async def receipts(scratch: Scratch, link: Link | None, seconds: float) -> Finding | None:
+    """Ask for a receipt on a new lock connection, as its probe does. Return None if that works.
+
+    Args:
+        link: None if the URL's client cannot connect, as behind twemproxy. PING is then tried alone.
+        seconds: The time limit for each reply.
+    """
+    node, is_cluster = scratch.node, scratch.database.is_cluster
+    key, (*_, subscribe) = scratch.database.queue_key(scratch.name), pubsub_commands(is_cluster)
+    if is_cluster and await has_unreachable_channels(node.attempt, key, scratch.serves):
+        is_echoed = False  # the probe ends before its PING
+    elif link is None:
+        is_echoed = strings_in([await node.attempt("PING", SAMPLE_RECEIPT)]) == [SAMPLE_RECEIPT]
+    else:
+        trial = ReceiptTrial()
         await trial.send(link, [("HELLO", 3), (subscribe, scratch.random_name(CHANNEL_PREFIX))], seconds)
-    if trial.has_passed:
+        is_echoed = trial.has_passed
+    if is_echoed:
         return None
     message = "receipts are off, so a reply that answers the wrong command is not detected"
     remedy = "allow +ping +hello, without renaming; if this is a proxy, connect to the server itself"
