@@ -1,7 +1,7 @@
 /* The reader of replies and pushes: any bytes, in pieces of any size.
  *
- * The first bytes of an input say how the rest is cut, how often it is repeated, what is awaited, and
- * whether its high bytes stand for whole words of the protocol. What a stream says does not depend on how it
+ * The first bytes of an input say how the rest is cut, how often it is repeated, what is awaited, whether commands
+ * have receipts, and whether its high bytes stand for whole words of the protocol. What a stream says does not depend on how it
  * is cut; a reader that wants more never holds more than its caps. */
 #include "fuzz.h"
 #include "resp/parse.h"
@@ -27,31 +27,61 @@ static size_t heap_now(void)
 
 /* What bytes from 128 on stand for, where the input wants it: hiredis gives a fuzzer no hints. */
 static const char *const words[] = {
-    "+OK\r\n",       "$-1\r\n",
-    ":1\r\n",        ":0\r\n",
-    ":-2\r\n",       "*-1\r\n",
-    "*0\r\n",        "*1\r\n",
-    "*2\r\n",        "*63\r\n",
-    "*64\r\n",       "*65\r\n",
-    "$0\r\n",        "$1\r\n",
-    "$4096\r\n",     "$4097\r\n",
-    "$99999\r\n",    "$3\r\nabc\r\n",
-    "$3\r\nabcd\n",  "\r\n",
-    "-ERR ",         "-NOSCRIPT x\r\n",
-    "-READONLY ",    "-WRONGTYPE ",
-    "-BUSY ",        "-MISCONF ",
-    "-LOADING ",     "-NOPERM ",
-    "-MOVED 1 ",     "-ERR max number of clients reached\r\n",
-    "%1\r\n",        "~1\r\n",
-    ">1\r\n",        "_\r\n",
-    "#t\r\n",        ",1.5\r\n",
-    "(123\r\n",      "=7\r\ntxt:abc\r\n",
-    "|1\r\n",        ":9223372036854775808\r\n",
-    ">3\r\n",        "$7\r\nmessage\r\n",
-    "+PONG\r\n",     "$39\r\nf47ac10b-58cc-8372-a567-0e02b2c3d479 k\r\n",
-    "$3\r\n- k\r\n", "$5\r\narl:1\r\n",
-    "*1024\r\n",     "*1025\r\n",
-    "$65532\r\n",    "$65537\r\n",
+    "+OK\r\n",
+    "$-1\r\n",
+    ":1\r\n",
+    ":0\r\n",
+    ":-2\r\n",
+    "*-1\r\n",
+    "*0\r\n",
+    "*1\r\n",
+    "*2\r\n",
+    "*63\r\n",
+    "*64\r\n",
+    "*65\r\n",
+    "$0\r\n",
+    "$1\r\n",
+    "$4096\r\n",
+    "$4097\r\n",
+    "$99999\r\n",
+    "$3\r\nabc\r\n",
+    "$3\r\nabcd\n",
+    "\r\n",
+    "-ERR ",
+    "-NOSCRIPT x\r\n",
+    "-READONLY ",
+    "-WRONGTYPE ",
+    "-BUSY ",
+    "-MISCONF ",
+    "-LOADING ",
+    "-NOPERM ",
+    "-MOVED 1 ",
+    "-ERR max number of clients reached\r\n",
+    "%1\r\n",
+    "~1\r\n",
+    ">1\r\n",
+    "_\r\n",
+    "#t\r\n",
+    ",1.5\r\n",
+    "(123\r\n",
+    "=7\r\ntxt:abc\r\n",
+    "|1\r\n",
+    ":9223372036854775808\r\n",
+    ">3\r\n",
+    "$7\r\nmessage\r\n",
+    "+PONG\r\n",
+    "$39\r\nf47ac10b-58cc-8372-a567-0e02b2c3d479 k\r\n",
+    "$3\r\n- k\r\n",
+    "$5\r\narl:1\r\n",
+    "*1024\r\n",
+    "*1025\r\n",
+    "$65532\r\n",
+    "$65537\r\n",
+    "$17\r\n#",
+    "$17\r\n#0000000000000001\r\n",
+    "$17\r\n#0000000000000002\r\n",
+    "+#0000000000000001\r\n",
+    "-NOPERM 'ping'\r\n",
 };
 
 #define LONG_WORD 200 /* from here on a byte stands for a run of itself */
@@ -83,6 +113,7 @@ struct plan {
     size_t piece;  /* bytes of a feed .. */
     size_t spread; /* .. and how much it varies */
     unsigned verbs;
+    bool has_receipts;
 };
 
 struct answers {
@@ -105,6 +136,14 @@ static enum arl_verb awaited(const struct plan *plan, size_t reply)
     if (fixed < 7)
         return (enum arl_verb)fixed;
     return (enum arl_verb)((reply * (plan->verbs >> 3) + reply / 3) % (ARL_VERBS + 1));
+}
+
+/* Two numbers take turns, so that a repeated stream can pass. */
+static int read_next(struct resp_reader *reader, const struct plan *plan, size_t reply,
+                     struct resp_reply *out)
+{
+    const enum arl_verb verb = awaited(plan, reply);
+    return resp_read_checked(reader, verb, resp_receipt(plan->has_receipts, verb, reply % 2), out);
 }
 
 static uint32_t sum_of(uint32_t sum, const void *bytes, size_t length)
@@ -156,7 +195,7 @@ static void note(struct answers *answers, enum arl_verb verb, int item, const st
 
 static bool is_error(int rc)
 {
-    return rc == RESP_EPROTOCOL || rc == RESP_ELIMIT; /* memory is there, as far as we ask for it */
+    return rc == RESP_EPROTOCOL || rc == RESP_ELIMIT || rc == RESP_ERECEIPT; /* memory never runs out here */
 }
 
 static void check_broken(struct resp_reader *reader, int rc)
@@ -182,11 +221,21 @@ static int read_all(struct resp_reader *reader, const struct plan *plan, struct 
 {
     struct resp_reply answer;
     int rc;
-    while ((rc = resp_read(reader, awaited(plan, answers->count), &answer)) > 0) {
+    while ((rc = read_next(reader, plan, answers->count, &answer)) > 0) {
         FUZZ_CHECK(!plain || (rc == RESP_REPLY && answer.error == NULL && answer.list_length == 0));
         note(answers, awaited(plan, answers->count), rc, &answer);
     }
     return rc;
+}
+
+/* An error in the place of a receipt never shows that the command was not executed. */
+static void read_last_error(struct resp_reader *reader, const struct plan *plan, struct answers *answers)
+{
+    struct resp_reply answer;
+    FUZZ_CHECK(plan->has_receipts && read_next(reader, plan, answers->count, &answer) == RESP_REPLY);
+    FUZZ_CHECK(answer.error != NULL && arl_is_uncertain(answer.outcome));
+    note(answers, awaited(plan, answers->count), RESP_REPLY, &answer);
+    FUZZ_CHECK(!resp_end(reader));
 }
 
 static size_t piece_at(const struct plan *plan, size_t number, size_t at)
@@ -217,6 +266,8 @@ static void read_stream(const struct plan *plan, struct answers *answers)
     }
     if (rc != 0)
         check_broken(reader, rc);
+    else if (resp_end(reader))
+        read_last_error(reader, plan, answers);
     answers->broken = rc != 0;
     resp_reader_del(reader);
     FUZZ_CHECK(counted.out == 0);
@@ -270,6 +321,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         .piece = pieces[data[0] % (sizeof(pieces) / sizeof(pieces[0]))],
         .spread = data[0] / 16u * 3u,
         .verbs = data[1],
+        .has_receipts = data[3] / 2 % 2 == 1,
     };
     if (data[3] % 2 == 1) {
         plan.length = spell_out(plan.bytes, plan.length, spelled, sizeof(spelled));

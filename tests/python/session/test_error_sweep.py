@@ -20,6 +20,7 @@ from aioredlock_c import Lock, _core, protect_locks
 from aioredlock_c._transport.resp import packed
 
 module_server = fixtures.module_server
+pytestmark = pytest.mark.usefixtures("no_wrong_receipt")
 
 ERRORS = (
     "OOM command not allowed when used memory > 'maxmemory'.",

@@ -1,8 +1,10 @@
 """Overlapping attempts on free and on taken locks, which show whether a reply has answered the wrong command."""
 
 import asyncio
+import contextlib
 import uuid
 from types import SimpleNamespace
+from unittest import mock
 
 from aioredlock_c import Lock
 from support.exclusion import assert_exclusive
@@ -15,6 +17,14 @@ def reconnect_at_once(monkeypatch):
     monkeypatch.setattr("aioredlock_c._session.outage.jitter", SimpleNamespace(uniform=min))
     monkeypatch.setattr("aioredlock_c._session.outage.backoff", lambda *_: 0.001)
     monkeypatch.setattr("aioredlock_c._session.connector.MIN_ATTEMPT_INTERVAL", 0.001)
+
+
+@contextlib.contextmanager
+def wrong_receipts():
+    """Yield a list that gets the warning about each wrong receipt, at once and from any thread."""
+    warnings = []
+    with mock.patch("aioredlock_c._session.receipts.log", SimpleNamespace(warning=warnings.append)):
+        yield warnings
 
 
 class Attempts:

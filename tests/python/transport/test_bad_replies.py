@@ -20,6 +20,7 @@ from aioredlock_c import LockNotOwnedError, Redisson
 
 CONCURRENT_CLIENTS = 40
 FAILURES = (redis.exceptions.RedisError,)
+both_modes = pytest.mark.parametrize("has_receipts", [True, False], ids=["receipts", "no receipts"])
 
 
 class Bad(NamedTuple):
@@ -118,7 +119,7 @@ async def check_reply(server: ScriptedServer, bad: dict[str, Bad], key: str) -> 
     await client.aclose()
 
 
-async def check_replies(found: list[Bad], key: str) -> None:
+async def check_replies(found: list[Bad], key: str, has_receipts: bool) -> None:
     bad = {f"{key}-{number}": one for number, one in enumerate(found)}
 
     def script(asked: Asked) -> object:
@@ -129,6 +130,8 @@ async def check_replies(found: list[Bad], key: str) -> None:
 
     keys = list(bad)
     with ScriptedServer(script) as server:
+        if not has_receipts:
+            server.receipt = lambda _: b"+PONG\r\n"
         for first in range(0, len(keys), CONCURRENT_CLIENTS):
             await asyncio.gather(
                 *(check_reply(server, bad, name) for name in keys[first : first + CONCURRENT_CLIENTS])
@@ -140,15 +143,17 @@ async def check_replies(found: list[Bad], key: str) -> None:
 @pytest.mark.parametrize("verb", list(STRATEGIES))
 @pytest.mark.wall_clock
 @pytest.mark.seeded
-def test_bad_replies(key: str, verb: str) -> None:
+@both_modes
+def test_bad_replies(key: str, verb: str, has_receipts: bool) -> None:
     strategy, many = STRATEGIES[verb]
-    asyncio.run(check_replies([Bad(verb, answer) for answer in drawn(strategy, many)], key))
+    asyncio.run(check_replies([Bad(verb, answer) for answer in drawn(strategy, many)], key, has_receipts))
 
 
 @pytest.mark.wall_clock
 @pytest.mark.seeded
-def test_an_error_reply_with_any_text(key: str) -> None:
-    asyncio.run(check_replies([Bad("TRY", answer) for answer in drawn(ERROR, 40)], key))
+@both_modes
+def test_an_error_reply_with_any_text(key: str, has_receipts: bool) -> None:
+    asyncio.run(check_replies([Bad("TRY", answer) for answer in drawn(ERROR, 40)], key, has_receipts))
 
 
 def test_enough_replies_are_tried() -> None:
