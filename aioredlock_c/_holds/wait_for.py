@@ -65,16 +65,15 @@ def _awaits(task: asyncio.Task[object]) -> Iterator[object]:
     """Yield the coroutines and generators in which a task is suspended, from the outermost to any unknown wrapper."""
     awaitable: object = task.get_coro()
     # The task may be running a nested event loop. Asking a running coroutine what it awaits can crash CPython 3.11.
-    if getattr(awaitable, "cr_running", getattr(awaitable, "gi_running", True)):
-        return
     while True:
-        if isinstance(awaitable, CoroutineType):
+        if isinstance(awaitable, CoroutineType) and not awaitable.cr_running:
             yield awaitable
             awaitable = awaitable.cr_await
-        elif isinstance(awaitable, AsyncGeneratorType):
+        # `ag_running` would also be true during an `await`.
+        elif isinstance(awaitable, AsyncGeneratorType) and not getattr(awaitable.ag_frame, "f_back", None):
             yield awaitable
             awaitable = awaitable.ag_await
-        elif isinstance(awaitable, GeneratorType):
+        elif isinstance(awaitable, GeneratorType) and not awaitable.gi_running:
             yield awaitable
             awaitable = awaitable.gi_yieldfrom
         elif type(awaitable).__name__ in ("anext_awaitable", "async_generator_asend", "coroutine_wrapper"):
