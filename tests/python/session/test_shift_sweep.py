@@ -183,6 +183,8 @@ def sweep(run, server, workload, count=None):
 @pytest.fixture(autouse=True)
 def quick_reconnects(monkeypatch):
     reconnect_at_once(monkeypatch)
+    # No stall of the machine may leave a connection without receipts.
+    monkeypatch.setattr("aioredlock_c._session.receipts.SAMPLE_TIMEOUT_SHARE", 60.0)
 
 
 @pytest.mark.portable

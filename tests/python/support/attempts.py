@@ -23,7 +23,7 @@ def reconnect_at_once(monkeypatch):
 def wrong_receipts():
     """Yield a list that gets the warning about each wrong receipt, at once and from any thread."""
     warnings = []
-    with mock.patch("aioredlock_c._session.receipts.log", SimpleNamespace(warning=warnings.append)):
+    with mock.patch("aioredlock_c._session.receipts.log", mock.Mock(warning=warnings.append)):
         yield warnings
 
 
