@@ -167,7 +167,7 @@ async def receipts(scratch: Scratch, link: Link | None, seconds: float) -> Findi
     if is_echoed:
         return None
     message = "receipts are off, so a reply that answers the wrong command is not detected"
-    remedy = "allow +ping +hello, without renaming; if this is a proxy, connect to the server itself"
+    remedy = "allow +ping, and do not rename PING or HELLO; if this is a proxy, connect to the server itself"
     return Finding("receipts", Status.WARNING, message, remedy)
 
 
