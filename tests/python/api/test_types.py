@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 import pytest
 import redis
 from redis.asyncio import Redis
 
-from aioredlock_c import Lock, LockLostError, Redisson, Semaphore, locked, sync
+from aioredlock_c import Lock, LockLostError, Redisson, Semaphore, locked, run_as_leader, sync
 
 if TYPE_CHECKING:
     from typing_extensions import assert_type
@@ -154,6 +154,25 @@ def test_locked_with_a_limit_is_typed() -> None:
         locked(CLIENT, "k", limit=5, on_lost=on_lost_semaphore)  # type: ignore[arg-type]
         locked(CLIENT, "k", limit=2.5)  # type: ignore[call-overload]
         sync.locked(get_client, "k", limit="5")  # type: ignore[call-overload]
+
+    assert callable(main)
+
+
+def test_run_as_leader_is_typed() -> None:
+    async def work(lock: Lock) -> None: ...
+
+    async def takes_nothing() -> None: ...
+
+    def main() -> list[object]:
+        task = asyncio.create_task(run_as_leader(CLIENT, "k", work, interval=timedelta(hours=1), lease=5))
+        assert_type(task, asyncio.Task[NoReturn])
+        return [
+            run_as_leader(CLIENT, "k", lambda lock: asyncio.gather(work(lock), lock.fence())),
+            run_as_leader(CLIENT, "k", takes_nothing),  # type: ignore[arg-type]
+            run_as_leader(CLIENT, "k", print),  # type: ignore[arg-type]
+            run_as_leader(CLIENT, "k", work, interval="1"),  # type: ignore[arg-type]
+            run_as_leader(CLIENT, "k", work, timeout=1),  # type: ignore[call-arg]
+        ]
 
     assert callable(main)
 

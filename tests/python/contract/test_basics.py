@@ -24,6 +24,7 @@ NOT_PRIMITIVES = {
     "aclose",
     "label_locks",
     "protect_locks",
+    "run_as_leader",
     "stats",
     "watch_locks",
 }
