@@ -266,3 +266,83 @@ def test_a_pause_that_outlasts_the_lease_rolls_the_transaction_back(own_server, 
         eventually(lambda: not admin.exists("lock:account:1"), HANG_TIMEOUT)
     process.send_signal(signal.SIGCONT)
     assert (program.wait(), program.lines) == (0, ["LockLostError", "committed 100"])
+
+
+# Two requests withdraw 30 of 100. The first client disconnects while its thread is between the read and the write.
+DISCONNECT = """
+import asyncio, functools, redis.asyncio, aioredlock_c, urls
+from django.core.asgi import get_asgi_application
+from django.db import transaction
+from shop import async_views, payments
+from shop.models import Account
+from support.waiting import HANG_TIMEOUT, aeventually
+with django.db.connection.schema_editor() as editor:
+    editor.create_model(Account)
+Account.objects.create(pk=1, balance=100)
+has_read, may_write, cancelled, finished = (threading.Event() for _ in range(4))
+
+def pause_first_write(**_):
+    if not has_read.is_set():
+        has_read.set()
+        may_write.wait()
+
+def note_commit(**_):
+    if may_write.is_set():
+        transaction.on_commit(finished.set)
+
+django.db.models.signals.pre_save.connect(pause_first_write)
+django.db.models.signals.post_save.connect(note_commit)
+
+async def with_asyncio_lock(request, account_id):
+    async with aioredlock_c.Lock(client, "lock:account:1"):
+        account = await Account.objects.aget(pk=account_id)
+        account.balance -= 30
+        await account.asave()
+    return django.http.JsonResponse({})
+
+client = redis.asyncio.Redis.from_url(django.conf.settings.LOCKS_URL)
+view = async_views.withdraw if "recipe" in sys.argv else transaction.non_atomic_requests(with_asyncio_lock)
+
+@functools.wraps(view)
+async def observed(request):
+    try:
+        return await view(request, 1)
+    except asyncio.CancelledError:
+        cancelled.set()
+        raise
+
+urls.urlpatterns.append(django.urls.path("async", observed))
+application = get_asgi_application()
+
+def post():
+    headers = [(b"content-type", b"application/x-www-form-urlencoded")]
+    scope, messages = {"type": "http", "method": "POST", "path": "/async", "headers": headers}, asyncio.Queue()
+    messages.put_nowait({"type": "http.request", "body": b"amount=30"})
+    return asyncio.create_task(application(scope, messages.get, asyncio.Queue().put)), messages
+
+async def main():
+    try:
+        first, messages = post()
+        await aeventually(has_read.is_set, HANG_TIMEOUT)
+        messages.put_nowait({"type": "http.disconnect"})
+        await aeventually(cancelled.is_set, HANG_TIMEOUT)
+        payments.redis = redis.Redis.from_url(django.conf.settings.LOCKS_URL)  # as on another worker
+        second, _ = post()
+        await aeventually(lambda: second.done() or admin.type("lock:account:1:arl-queue") == "list", HANG_TIMEOUT)
+    finally:
+        may_write.set()
+    await asyncio.gather(first, second)
+    await aeventually(finished.is_set, HANG_TIMEOUT)
+    await client.aclose()
+
+asyncio.run(main())
+print(Account.objects.get(pk=1).balance, admin.exists("lock:account:1"))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.portable
+@pytest.mark.mutual_exclusion
+@pytest.mark.parametrize(("view", "balance"), [("recipe", 40), ("asyncio lock", 70)])
+def test_a_disconnect_loses_an_update_unless_the_thread_holds_the_lock(programs, view, balance):
+    assert output_of(programs, DISCONNECT, view)[-1] == f"{balance} 0"
