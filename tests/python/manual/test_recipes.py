@@ -28,7 +28,7 @@ def test_a_missing_value_is_computed_once(programs: Programs) -> None:
     readers = [programs.recipe("cache.py") for _ in range(3)]
     assert [program.wait() for program in readers] == [0, 0, 0]
     lines = [line for program in readers for line in program.lines]
-    assert sorted(lines) == ["100 tasks read {b'1.99'}"] * 3 + ["computing"]
+    assert sorted(lines) == ["1000 tasks read {b'1.99'}"] * 3 + ["computing"]
 
 
 def test_each_process_takes_the_lock_of_a_missing_value_once(own_server: Server) -> None:
