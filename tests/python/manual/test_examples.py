@@ -23,8 +23,8 @@ COMPILED_ONLY = {
     "docs/reference/custom-clients.md#other-clients-relay": {"client"},
     # test_locked.py runs this one as a Celery task.
     "docs/guide/decorator.md#combine-it-with-other-decorators": {"app", "transaction"},
-    # test_fastapi_recipes.py runs these two as dependencies.
-    "docs/recipes/fastapi.md#hold-a-lock-in-a-dependency": {"account_lock"},
+    # test_fastapi_database.py and test_fastapi_recipes.py run these two as dependencies.
+    "docs/recipes/fastapi.md#hold-a-lock-in-a-dependency": {"account_lock", "Session"},
     "docs/recipes/fastapi.md#in-a-def-dependency": {"account_lock", "sync_redis"},
 }
 # Each example starts a server and a process, so those of all other pages are in the slow tier.

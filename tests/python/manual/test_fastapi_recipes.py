@@ -1,4 +1,4 @@
-"""The applications and dependencies of docs/recipes/fastapi.md."""
+"""The applications and dependencies of docs/recipes/fastapi.md. test_fastapi_database.py has those with a database."""
 
 import asyncio
 import contextlib
@@ -67,27 +67,6 @@ async def check_503_after_a_loss_and_in_an_outage(server, client, work, post, na
 
 
 # ---- endpoints ----
-
-
-@pytest.mark.slow
-@needs_cancel
-def test_an_endpoint_answers_409_when_busy_and_503_after_a_loss_or_in_an_outage(run, own_server):
-    module = pages.imported("fastapi_lock.py", own_server.url)
-    work = Work(module)
-
-    async def main():
-        async with http_client(module) as http:
-            requests = [await work.start(http.post(f"/users/{user}/report")) for user in (1, 2)]
-            assert (await http.post("/users/1/report")).status_code == 409
-            work.finish()
-            assert [(await request).json() for request in requests] == [{"report": "done"}] * 2
-            assert not own_server.admin().keys("lock:*")
-
-            await check_503_after_a_loss_and_in_an_outage(
-                own_server, module.redis, work, lambda: http.post("/users/1/report"), "lock:user:1"
-            )
-
-    run(main)
 
 
 @pytest.mark.slow
@@ -257,15 +236,14 @@ def test_workers_stay_healthy_and_elect_a_leader_after_a_loss_and_an_outage(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("section", ["hold-a-lock-in-a-dependency", "in-a-def-dependency"])
-def test_a_dependency_holds_its_lock_during_the_endpoint(run, own_server, section):
+def test_a_def_dependency_holds_its_lock_during_the_endpoint(run, own_server):
     fastapi = pytest.importorskip("fastapi")
-    (example,) = (block.code for block in pages.snippets() if block.anchor == section)
+    (example,) = (block.code for block in pages.snippets() if block.anchor == "in-a-def-dependency")
     admin, app = own_server.admin(), fastapi.FastAPI()
 
     async def main(client):
         with redis.Redis.from_url(own_server.url) as sync_client:
-            names = {"redis": client, "sync_redis": sync_client, "Lock": Lock}
+            names = {"sync_redis": sync_client}
             exec(pages.redirected(example, own_server.url), names)
             held = fastapi.Depends(names["account_lock"])
 
@@ -281,6 +259,7 @@ def test_a_dependency_holds_its_lock_during_the_endpoint(run, own_server, sectio
     run(main, own_server)
 
 
+@pytest.mark.slow
 @needs_cancel
 def test_a_dependency_with_function_scope_turns_a_loss_into_503(own_server):
     """Whether the loss cancels the endpoint, or only the release finds it. Other errors propagate."""

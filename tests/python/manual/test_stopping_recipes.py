@@ -4,8 +4,10 @@ A `print()` or a `sleep()` always lets a cancellation through. A command of redi
 """
 
 import ast
+import contextlib
 import re
 import signal
+import sqlite3
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
@@ -37,7 +39,7 @@ class Recipe(NamedTuple):
 
 
 RECIPES = {
-    "endpoint": Recipe("fastapi_lock", "lock:user:1", path="/users/1/report"),
+    "endpoint": Recipe("fastapi_lock", "lock:account:1", path="/accounts/1/deposits?amount=1", short_lease=6),
     "tenant": Recipe("tenants", "lock:export:acme:permit-*", path="/tenants/acme/exports"),
     "stream": Recipe("streaming", "lock:chat:1", path="/chats/1"),
     "leader_app": Recipe("leader_app", "lock:leader"),
@@ -68,11 +70,17 @@ def remember(owner, name):
 
 def set_lease(owner, name):
     create = getattr(owner, name)
-    setattr(owner, name, lambda *arguments, **options: create(*arguments, **options | {"lease": LEASE}))
+
+    def created(*arguments, **options):
+        if WORK == "hangs" and "at_most" in options:
+            latest["at_most"], options["at_most"] = options["at_most"], 6
+        return create(*arguments, **options | {"lease": LEASE})
+
+    setattr(owner, name, created)
 
 remember(redis.Redis, "from_url")
 remember(redis.asyncio.Redis, "from_url")
-if WORK == "overruns":
+if WORK in ("overruns", "hangs"):
     remember(asyncio, "timeout")
 set_lease(aioredlock_c, "Lock")
 set_lease(aioredlock_c, "Semaphore")
@@ -94,6 +102,14 @@ async def write_async():
         latest[asyncio].reschedule(0)  # the deadline comes while the next command is being sent
         while True:
             await client.incr("writes")
+    if WORK == "hangs":
+        assert latest[asyncio].when() - asyncio.get_running_loop().time() < latest.get("at_most", float("inf"))
+        latest[asyncio].reschedule(0)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            print(f"keys during the clean-up: {len(await client.keys('lock:*'))}", flush=True)
+            await asyncio.Event().wait()
 """
 
 
@@ -113,6 +129,15 @@ class WithRealWork(ast.NodeTransformer):
         if isinstance(node, ast.Expr) and re.match(r"(print|(await )?\w+\.sleep)\(", ast.unparse(node)):
             return ast.parse("await real_work.write_async()" if self._is_async else "real_work.write()").body
         return self.generic_visit(node)
+
+
+def with_long_transaction(source):
+    """Make the endpoint, which writes only once, repeat its check and a step of work before it commits."""
+    source, count = re.subn(
+        r"( +)(lock\.ensure_held.*)", r"\1for _ in range(1):\n\1    \2\n\1    print()", source
+    )
+    assert count == 1
+    return source
 
 
 class Holder:
@@ -194,7 +219,12 @@ def start(programs, own_server, tmp_path):
             pytest.skip("the recipe needs Python 3.11")
         settings = f"LEASE, WORK = {lease or recipe.short_lease}, {work!r}"
         (tmp_path / "real_work.py").write_text(settings + REAL_WORK)
-        source = ast.unparse(WithRealWork().visit(ast.parse(programs.source_of(f"{recipe.module}.py"))))
+        source = programs.source_of(f"{recipe.module}.py")
+        if name == "endpoint":
+            source = with_long_transaction(source)
+            with contextlib.closing(sqlite3.connect(tmp_path / "bank.db")) as database:
+                database.execute("CREATE TABLE account AS SELECT 1 AS id, 0 AS balance")
+        source = ast.unparse(WithRealWork().visit(ast.parse(source)))
         (tmp_path / f"{recipe.module}.py").write_text(f"import real_work\n{source}")  # it hides the original
         holder = Holder(recipe, programs, own_server, pool)
         holders.append(holder)
@@ -303,6 +333,15 @@ def test_sigterm_ends_a_cron_job_and_leaves_it_to_the_next_host(start, own_serve
 @pytest.mark.parametrize("name", ["leader_app", "cron", "celery_asyncio"])
 def test_the_timeout_stops_work_that_keeps_sending_commands(start, name):
     start(name, LONG_LEASE, "overruns").wait_for("TimeoutError")
+
+
+@pytest.mark.wall_clock
+@pytest.mark.parametrize("name", ["cron", "celery_asyncio"])
+def test_a_clean_up_that_hangs_after_the_timeout_loses_the_lock_and_is_stopped(start, name):
+    holder = start(name, LONG_LEASE, "hangs")
+    holder.wait_for("keys during the clean-up: 1")
+    eventually(lambda: not holder.keys(), HANG_TIMEOUT, "the lock is still held")
+    holder.wait_until_it_reports_the_loss()
 
 
 def test_consecutive_celery_tasks_can_send_commands_with_asyncio(start, tmp_path):
