@@ -113,6 +113,8 @@ class CountingProxy:
 
         with contextlib.suppress(OSError, asyncio.CancelledError):
             await asyncio.gather(forward_commands(), forward_replies())
+        to_server.close()
+        to_client.close()
 
 
 async def costs(kind: str, port: int, limit: int, seconds: float) -> dict[str, float]:

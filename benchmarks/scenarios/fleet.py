@@ -116,6 +116,11 @@ def readers(bench: Bench, size: Size, row: Row) -> float:
     return sum(result["overlaps"] for result in [*ours, theirs])
 
 
+def count_commands(proxy: Proxy, start: float, seconds: float) -> int:
+    """Return the number of commands, including receipts, that arrived in the `seconds` from `start` on."""
+    return sum(0 <= at - start < seconds for at in proxy.arrivals)
+
+
 def idle(bench: Bench, size: Size, row: Row) -> float:
     """Add the commands per second of the waiters for a lock with a timeout to `row`. Return the overlapping holds."""
     rates: dict[str, float] = {}
@@ -132,7 +137,7 @@ def idle(bench: Bench, size: Size, row: Row) -> float:
                 warm_up=size.warm_up,
                 seconds=size.seconds,
             )
-        commands = sum(0 <= request.at - result["start"] < size.seconds for request in proxy.requests)
+        commands = count_commands(proxy, result["start"], size.seconds)
         rates[kind] = commands / size.seconds * size.idle_waiters / count
         overlaps += result["overlaps"]
     what = f"{size.idle_waiters:,} idle waiters: commands per second"
