@@ -232,6 +232,10 @@ def test_names_that_no_argument_has() -> None:
 
 
 def on_a_held_lock(key: str, try_bad_calls: Callable[[Any], int], least: int, kind: Any = Redisson) -> None:
+    def commands_for_key(server: ScriptedServer) -> int:
+        # Another test's client may still reconnect to this port, so other commands can arrive at any time.
+        return sum(any(key.encode() in word for word in asked.words) for asked in list(server.asked))
+
     async def main() -> None:
         replies = (
             GOOD if kind is Redisson else {**GOOD, "RENEW": b":3000000\r\n"}
@@ -240,11 +244,11 @@ def on_a_held_lock(key: str, try_bad_calls: Callable[[Any], int], least: int, ki
             client = redis.asyncio.Redis(host=server.host, port=server.port)
             lock = kind(client, key, 1000)
             assert await lock.acquire()
-            token, asked = lock.uuid(), len(server.asked)
+            token, asked = lock.uuid(), commands_for_key(server)
             assert try_bad_calls(lock) >= least
             assert lock.is_locked() and lock.uuid() == token and 900 < lock.remaining() < 1000
             await asyncio.sleep(0)
-            assert len(server.asked) == asked
+            assert commands_for_key(server) == asked > 0
             await lock.extend(2000)  # the lock still works
             await lock.release()
             await client.aclose()
