@@ -118,7 +118,7 @@ def test_an_export_answers_403_for_an_unknown_tenant_and_503_after_a_loss_or_in_
 LEADER_APP = """
 import contextlib, functools, os
 import aioredlock_c
-aioredlock_c.Lock = functools.partial(aioredlock_c.Lock, lease={lease})
+aioredlock_c.run_as_leader = functools.partial(aioredlock_c.run_as_leader, lease={lease})
 import leader_app
 from leader_app import app
 
@@ -211,7 +211,7 @@ def test_workers_stay_healthy_and_elect_a_leader_after_a_loss_and_an_outage(
         workers = start_workers(lease=1.5)
 
         def losses():
-            return sum(worker.program.output.count("stepped down") for worker in workers)
+            return sum(worker.program.output.count("was lost") for worker in workers)
 
         wait_for_leaders(workers, 1)
         before = losses()

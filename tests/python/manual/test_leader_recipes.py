@@ -1,23 +1,33 @@
-"""The two leader election recipes."""
+"""The leader election recipes."""
 
+import asyncio
+import re
 import signal
+import subprocess
 import sys
+import types
 
 import pytest
-from support import fixtures
+from support import fixtures, pages
 from support.exclusion import assert_exclusive
 from support.proxied import proxy_before
-from support.waiting import eventually
+from support.released import ROOT, build_release
+from support.waiting import HANG_TIMEOUT, aeventually, eventually
+
+from aioredlock_c import run_as_leader
 
 own_server, programs = fixtures.own_server, fixtures.programs
 
-NEEDS_CANCEL = pytest.mark.skipif(sys.version_info < (3, 11), reason='on_lost="cancel" needs Python 3.11')
-pytestmark = pytest.mark.parametrize("recipe", [pytest.param("leader", marks=NEEDS_CANCEL), "leader_sync"])
+both_recipes = pytest.mark.parametrize(
+    "recipe", [pytest.param("leader", marks=fixtures.needs_cancel), "leader_sync"]
+)
 
 REPLICA = """
 import asyncio, importlib, sys
-recipe = importlib.import_module(sys.argv[1])
-recipe.LEASE, recipe.STEP = float(sys.argv[2]), 0.05
+from aioredlock_c import run_as_leader
+recipe, lease = importlib.import_module(sys.argv[1]), float(sys.argv[2])
+recipe.LEASE, recipe.STEP = lease, 0.05
+recipe.run_as_leader = lambda *given, **options: run_as_leader(*given, **options | dict(lease=lease, interval=0.05))
 if coroutine := recipe.main():
     asyncio.run(coroutine)
 """
@@ -28,15 +38,19 @@ def has_waiters(server):
 
 
 def state(replica):
-    """Return "leading" or "stepped down", whichever the replica has printed last."""
+    """Return "leading" or "stepped down", whichever the replica has reported last."""
+    stepped_down = "stepped down" if "leader_sync" in replica.process.args else "lock 'lock:leader' was lost"
     states = [
-        line.partition(":")[0] for line in replica.lines if line.startswith(("leading", "stepped down"))
+        line if line == "leading" else "stepped down"
+        for line in replica.lines
+        if line == "leading" or line.startswith(stepped_down)
     ]
     return states[-1] if states else None
 
 
 @pytest.mark.slow
 @pytest.mark.mutual_exclusion
+@both_recipes
 def test_sigterm_ends_a_wait_and_hands_over_a_term(recipe, own_server, programs):
     """The lease outlasts the test, so only a release can make the successor the leader."""
     leader = programs.script(REPLICA, recipe, "600")
@@ -60,6 +74,7 @@ def test_sigterm_ends_a_wait_and_hands_over_a_term(recipe, own_server, programs)
 
 
 @pytest.mark.slow
+@both_recipes
 def test_a_leader_steps_down_and_campaigns_again(recipe, own_server, programs):
     with proxy_before(own_server) as proxy:
         programs.use_server(proxy.url)
@@ -82,3 +97,51 @@ def test_a_leader_steps_down_and_campaigns_again(recipe, own_server, programs):
         eventually(lambda: state(replica) == "stepped down", 30)
         replica.process.send_signal(signal.SIGTERM)
         assert replica.wait() == 0, replica.output
+
+
+@pytest.mark.slow
+@pytest.mark.mutual_exclusion
+@fixtures.needs_cancel
+def test_the_recipe_of_0_9_shares_its_key_with_run_as_leader(own_server, programs, tmp_path):
+    (folder := tmp_path / "earlier").mkdir()
+    build_release("4382a17", folder)
+    page = subprocess.check_output(
+        ["git", "show", "4382a17:docs/recipes/leader-election.md"], cwd=ROOT, text=True
+    )
+    code = pages.redirected(re.search(r"(?s)# leader\.py.*?(?=```)", page)[0], own_server.url)
+    check = "import aioredlock_c\nassert aioredlock_c.__version__ == '0.9.0'\n"
+    earlier = f"import sys\nsys.path.insert(0, {str(folder)!r})\n{check}{code}"
+
+    leader = programs.script(earlier)
+    eventually(lambda: state(leader) == "leading", 30)
+    for source in programs.source_of("leader.py"), earlier:
+        successor = programs.script(source)
+        eventually(lambda successor=successor: has_waiters(own_server) or state(successor), 30)
+        assert_exclusive(not state(successor))
+        leader.process.terminate()
+        assert leader.wait() == 0
+        leader = successor
+        eventually(lambda leader=leader: state(leader) == "leading", 30)
+
+
+@pytest.mark.slow
+@fixtures.needs_cancel
+def test_the_scheduler_stops_with_its_term(run, any_server, key, monkeypatch):
+    locks = []
+
+    async def work(lock):
+        locks.append(lock)
+
+    async def main(client):
+        task = asyncio.create_task(run_as_leader(client, key, recipe.schedule))
+        await aeventually(lambda: locks, HANG_TIMEOUT)
+        await client.delete(key)
+        assert not await locks[0].owned()
+        await aeventually(lambda: len(locks) - locks.count(locks[0]) >= 2, HANG_TIMEOUT)
+        task.cancel()
+        await asyncio.wait([task])
+
+    monkeypatch.setitem(sys.modules, "leader", types.SimpleNamespace(work=work))
+    recipe = pages.imported("scheduling.py", any_server.url)
+    run(main, any_server)
+    assert locks == sorted(locks, key=locks.index)  # the two schedulers did not alternate

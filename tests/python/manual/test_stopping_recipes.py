@@ -72,12 +72,19 @@ def set_lease(owner, name):
     create = getattr(owner, name)
 
     def created(*arguments, **options):
-        if WORK == "hangs" and "at_most" in options:
+        if WORK in ("overruns", "hangs") and "at_most" in options:
             latest["at_most"], options["at_most"] = options["at_most"], 6
         return create(*arguments, **options | {"lease": LEASE})
 
     setattr(owner, name, created)
 
+def lead_without_pauses(*arguments, run_as_leader=aioredlock_c.run_as_leader, **options):
+    if WORK == "never_ends" and "work_timeout" in options:
+        options["work_timeout"] = 1
+    # This stop_timeout outlasts the test, so the first cancellation must suffice.
+    return run_as_leader(*arguments, **options | {"lease": LEASE, "interval": 0, "stop_timeout": 600})
+
+aioredlock_c.run_as_leader = lead_without_pauses
 remember(redis.Redis, "from_url")
 remember(redis.asyncio.Redis, "from_url")
 if WORK in ("overruns", "hangs"):
@@ -100,8 +107,8 @@ async def write_async():
         await client.incr("writes")
     if WORK == "overruns":
         latest[asyncio].reschedule(0)  # the deadline comes while the next command is being sent
-        while True:
-            await client.incr("writes")
+    while WORK in ("overruns", "never_ends"):
+        await client.incr("writes")
     if WORK == "hangs":
         assert latest[asyncio].when() - asyncio.get_running_loop().time() < latest.get("at_most", float("inf"))
         latest[asyncio].reschedule(0)
@@ -200,10 +207,17 @@ class Holder:
         elif self.recipe.path:
             assert self.response.result(HANG_TIMEOUT).status_code == 503
         elif self.recipe.task:
-            self.wait_for("raised unexpected: (LockLostError|TimeoutError)")  # a pause can time out a command
+            # A pause can time out a command.
+            self.wait_for("raised unexpected: (LockLostError|(network:)?TimeoutError)")
         elif self.recipe.module == "cron":
             assert self.exit_status() == 1
             assert "LockLostError" in self.program.output and not self._server.admin().exists("nightly:done")
+        elif self.recipe.is_asyncio:
+            self.wait_for("was lost")
+            # The replica joins again only after its work has stopped. It then leads, or waits for the next holder.
+            admin, key = self._server.admin(), self.recipe.key
+            awaited = f"{key}:arl-queue" if admin.get(key) == "the next holder" else key
+            eventually(lambda: admin.exists(awaited), HANG_TIMEOUT, "it has not joined again")
         else:
             self.wait_for("stepped down")
 
@@ -330,9 +344,19 @@ def test_sigterm_ends_a_cron_job_and_leaves_it_to_the_next_host(start, own_serve
 # ---- time limits and event loops ----
 
 
-@pytest.mark.parametrize("name", ["leader_app", "cron", "celery_asyncio"])
-def test_the_timeout_stops_work_that_keeps_sending_commands(start, name):
-    start(name, LONG_LEASE, "overruns").wait_for("TimeoutError")
+@pytest.mark.wall_clock
+@pytest.mark.parametrize("name", ["cron", "celery_asyncio"])
+def test_the_time_limit_stops_work_that_keeps_sending_commands(start, name):
+    """On Python 3.11, a command can swallow the timeout. Then at_most must stop the work."""
+    holder = start(name, LONG_LEASE, "overruns")
+    holder.wait_for("TimeoutError" if sys.version_info >= (3, 12) else "TimeoutError|LockLostError.*at_most")
+    eventually(lambda: not holder.keys())
+
+
+@pytest.mark.parametrize("name", ["leader_app", "leader"])
+def test_the_timeout_stops_a_round_that_keeps_sending_commands(start, name):
+    holder = start(name, LONG_LEASE, "never_ends")
+    holder.wait_for("(?s)the work has timed out.*in write_async.*CancelledError")
 
 
 @pytest.mark.wall_clock
