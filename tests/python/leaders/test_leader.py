@@ -35,6 +35,11 @@ async def fail(lock):
     raise KeyError("a bug")
 
 
+async def swallow_the_timeout(lock):
+    with contextlib.suppress(asyncio.CancelledError):
+        await hang()
+
+
 async def await_a_cancelled_task(lock):
     child = asyncio.create_task(hang())
     child.cancel()
@@ -83,6 +88,14 @@ def test_rounds_share_one_lock_and_the_interval_follows_each(run, any_server, ke
             (lock,) = set(leader.locks)
             assert type(lock) is Lock and await client.ttl(key) > 10
         assert not await client.exists(key) and not told(caplog)
+
+    run(main, any_server)
+
+
+def test_an_interval_of_zero_repeats_the_work(run, any_server, key):
+    async def main(client):
+        async with leading(client, key, succeed, interval=0) as leader:
+            await aeventually(lambda: len(leader.locks) > 2)
 
     run(main, any_server)
 
@@ -189,6 +202,17 @@ def test_no_round_begins_without_a_valid_lease(run, any_server, key, caplog, end
     run(main, any_server)
 
 
+def test_a_leader_without_its_lock_does_not_wait_for_another_interval(run, any_server, key):
+    async def main(client):
+        async with leading(client, key, succeed, interval=INTERVAL) as leader:
+            await leader.timers.reach(INTERVAL)
+            await aclose(client)
+            await leader.timers.fire(INTERVAL)
+            await leader.timers.reach(REJOIN)
+
+    run(main, any_server)
+
+
 # ---- errors and losses ----
 
 
@@ -198,6 +222,7 @@ def test_no_round_begins_without_a_valid_lease(run, any_server, key, caplog, end
         (fail, "has failed"),
         (require_too_much_lease, "has failed"),
         (hang, "has timed out"),
+        (swallow_the_timeout, "has timed out"),
         (await_a_cancelled_task, "was cancelled"),
     ],
 )
@@ -208,7 +233,7 @@ def test_a_failure_is_logged_and_keeps_the_lock_for_the_interval(
     async def main(client):
         async with leading(client, key, work, interval=interval) as leader:
             await leader.has_begun()
-            if work is hang:
+            if message == "has timed out":
                 await leader.timers.fire(WORK_TIMEOUT)
             await leader.timers.reach(interval or REJOIN)
             assert count(caplog, message) == len(told(caplog)) == 1
@@ -236,13 +261,21 @@ def test_a_loss_is_logged_once_without_a_traceback(run, any_server, key, caplog,
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(child(lock))
 
+    async def nested_groups(lock):
+        await group(lock, group)
+
     async def handled_group(lock):
         with contextlib.suppress(Exception):  # before Python 3.13, the task still counts as cancelling
             await group(lock, fail)
         await hang()
 
     async def main(client):
-        work = {"unaware": hang, "checking": checking, "group": group, "handled_group": handled_group}[kind]
+        work = {
+            "unaware": hang,
+            "checking": checking,
+            "group": nested_groups,
+            "handled_group": handled_group,
+        }[kind]
         async with leading(client, key, work, interval=INTERVAL) as leader:
             await leader.has_begun()
             await iterations(10)
@@ -255,13 +288,16 @@ def test_a_loss_is_logged_once_without_a_traceback(run, any_server, key, caplog,
     run(main, any_server)
 
 
-@pytest.mark.parametrize("error", [KeyError, LockLostError])
+@pytest.mark.parametrize("error", [KeyError, LockLostError, "group"])
 def test_another_error_after_a_loss_is_logged(run, any_server, key, caplog, error):
     async def work(lock):
         try:
             await hang()
         finally:
-            raise error("not the leader's lock")
+            if error != "group":
+                raise error("not the leader's lock")
+            loss = pytest.raises(LockLostError, lock.ensure_held).value
+            raise ExceptionGroup("", [loss, KeyError("not the leader's lock")])  # noqa: F821
 
     async def main(client):
         async with leading(client, key, work) as leader:
@@ -319,8 +355,8 @@ def test_a_result_that_cannot_be_awaited_ends_the_call(run, any_server, key, cap
     run(main, any_server)
 
 
-@pytest.mark.parametrize("place", ["work", "clean_up", "group"])
-def test_a_signal_handlers_exception_ends_the_call(run, any_server, key, place, request):
+@pytest.mark.parametrize("place", ["work", "clean_up", "abandoned", "group", "acquire"])
+def test_a_signal_handlers_exception_ends_the_call(run, any_server, key, place, request, monkeypatch, caplog):
     def time_out(*_):
         raise TimeoutError("from the handler")
 
@@ -338,11 +374,27 @@ def test_a_signal_handlers_exception_ends_the_call(run, any_server, key, place, 
     async def group(lock):
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(work(lock))
+            tasks.create_task(fail(lock))
+
+    async def abandoned(lock):
+        while lock.is_locked():
+            with contextlib.suppress(asyncio.CancelledError):
+                await iterations(1)
+        async with Lock(lock.redis, key) as successor:
+            await successor.owned()  # after this reply, the leader has finished its release
+        await work(lock)
 
     async def main(client):
+        works = {"work": work, "clean_up": clean_up, "abandoned": abandoned, "group": group, "acquire": hang}
+        limits = {"work_timeout": 0.05, "stop_timeout": 0} if place == "abandoned" else {}
+        if place == "acquire":
+            monkeypatch.setattr(
+                "aioredlock_c._api.aio_base.pinned", lambda _: signal.raise_signal(signal.SIGTERM)
+            )
         with pytest.raises(Exception) as raised:
-            await run_as_leader(client, key, {"work": work, "clean_up": clean_up, "group": group}[place])
+            await run_as_leader(client, key, works[place], **limits)
         assert "from the handler" in repr(raised.value)
+        assert place == "acquire" or count(caplog, "from the handler") == 1
 
     previous = signal.signal(signal.SIGTERM, time_out)
     request.addfinalizer(lambda: signal.signal(signal.SIGTERM, previous))
@@ -368,6 +420,23 @@ def test_a_cancellation_ends_the_wait_for_the_lock(run, any_server, key):
             async with leading(client, key, hang) as leader:
                 await aeventually(lambda: stats(client)["waiting_now"])
             assert not leader.locks and not stats(client)["waiting_now"]
+
+    run(main, any_server)
+
+
+@pytest.mark.wall_clock
+def test_by_default_a_clean_up_has_time_to_finish(run, any_server, key):
+    async def main(client):
+        async def work(lock):
+            task.cancel()
+            try:
+                await hang()
+            finally:
+                await client.blpop(f"{key}:empty", 0.05)
+                await client.set(f"{key}:cleaned", 1)
+
+        await asyncio.wait([task := asyncio.create_task(run_as_leader(client, key, work))])
+        assert await client.delete(f"{key}:cleaned")
 
     run(main, any_server)
 

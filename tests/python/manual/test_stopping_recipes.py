@@ -356,7 +356,9 @@ def test_the_time_limit_stops_work_that_keeps_sending_commands(start, name):
 @pytest.mark.parametrize("name", ["leader_app", "leader"])
 def test_the_timeout_stops_a_round_that_keeps_sending_commands(start, name):
     holder = start(name, LONG_LEASE, "never_ends")
-    holder.wait_for("(?s)the work has timed out.*in write_async.*CancelledError")
+    holder.wait_for(
+        "(?s)(in write_async.*?TimeoutError.*){2}"
+    )  # a round begins only after the last has ended
 
 
 @pytest.mark.wall_clock
