@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable, Iterator
-from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from collections.abc import Callable
+from types import CoroutineType
 
+from .._compat.coroutines import await_chain, referents
 from ..exceptions import LockLostError
 
 
@@ -27,7 +28,7 @@ class WaitForWatcher:
 
         No code of the application has then seen it, so another request cannot interrupt its handling.
         """
-        if sys.version_info >= (3, 12) or not (chain := list(_awaits(task))):
+        if sys.version_info >= (3, 12) or not (chain := list(await_chain(task))):
             return
         waiting = chain[-1]
         if not isinstance(waiting, CoroutineType) or (frame := waiting.cr_frame) is None:
@@ -52,37 +53,10 @@ class WaitForWatcher:
     def _is_cleaning_up(self, task: asyncio.Task[object], loss: LockLostError) -> bool:
         """Tell whether the task is in `except`, `finally` or `__aexit__` because `ensure_held()` has raised."""
         # No attribute leads to the exception that a suspended coroutine is handling.
-        handled = (_referents(each)[-1] for each in _awaits(task))
+        handled = (referents(each)[-1] for each in await_chain(task))
         return any(
             isinstance(error, LockLostError)
             and error.lock_name == loss.lock_name
             and id(error) != self._earlier_error
             for error in handled
         )
-
-
-def _awaits(task: asyncio.Task[object]) -> Iterator[object]:
-    """Yield the coroutines and generators in which a task is suspended, from the outermost to any unknown wrapper."""
-    awaitable: object = task.get_coro()
-    # The task may be running a nested event loop. Asking a running coroutine what it awaits can crash CPython 3.11.
-    while True:
-        if isinstance(awaitable, CoroutineType) and not awaitable.cr_running:
-            yield awaitable
-            awaitable = awaitable.cr_await
-        # `ag_running` would also be true during an `await`.
-        elif isinstance(awaitable, AsyncGeneratorType) and not getattr(awaitable.ag_frame, "f_back", None):
-            yield awaitable
-            awaitable = awaitable.ag_await
-        elif isinstance(awaitable, GeneratorType) and not awaitable.gi_running:
-            yield awaitable
-            awaitable = awaitable.gi_yieldfrom
-        elif type(awaitable).__name__ in ("anext_awaitable", "async_generator_asend", "coroutine_wrapper"):
-            awaitable = _referents(awaitable)[0]  # no attribute leads to what they wrap
-        else:
-            return
-
-
-def _referents(owner: object) -> list[object]:
-    import gc  # importing the package loads no further module
-
-    return gc.get_referents(owner)

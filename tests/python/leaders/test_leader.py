@@ -249,6 +249,25 @@ def test_a_failure_is_logged_and_keeps_the_lock_for_the_interval(
     run(main, any_server)
 
 
+def test_the_traceback_of_a_timeout_leads_through_generators(run, any_server, key, caplog):
+    @contextlib.asynccontextmanager
+    async def transaction():
+        yield await hang()
+
+    async def work(lock):
+        async with transaction():
+            pass
+
+    async def main(client):
+        async with leading(client, key, work) as leader:
+            await leader.has_begun()
+            await leader.timers.fire(WORK_TIMEOUT)
+            await leader.timers.reach(REJOIN)
+            assert "in hang\n" in tracebacks(caplog)[0]
+
+    run(main, any_server)
+
+
 @pytest.mark.parametrize("kind", ["unaware", "checking", "group", "handled_group"])
 def test_a_loss_is_logged_once_without_a_traceback(run, any_server, key, caplog, kind):
     async def checking(lock):

@@ -62,6 +62,7 @@ def test_a_bad_argument_raises_at_the_call(argument, value, error):
     "arguments",
     [
         {"interval": 0, "stop_timeout": 0},
+        {"work": functools.partial(next, iter([]))},  # it has no signature
         {"work": mock.AsyncMock()},
         {"work": functools.wraps(takes_nothing)(lambda lock: takes_nothing())},
         {"work": functools.partial(lambda pool, lock: hang(), None)},

@@ -27,7 +27,7 @@ async def plain(lock, failure):
 async def checking(lock, failure):
     while not failure.is_set():
         lock.ensure_held()
-        await asyncio.wait_for(iterations(0), HANG_TIMEOUT)
+        await asyncio.wait_for(asyncio.create_task(iterations(0)), HANG_TIMEOUT)
     raise KeyError("a bug")
 
 
