@@ -16,7 +16,7 @@ from chaos.records import FaultRecord, Hold
 SLACK = 0.3
 RECOVERY_TIME = 2.0  # seconds after a fault within which connections work again
 STOP_DELAY = 0.02  # seconds until SIGSTOP has taken effect
-LATE_RELEASE = 1.5  # seconds within which a release that is repeated over a new connection is answered
+RECONNECT_TIME = 1.5  # seconds after a restart within which a client has a connection again
 
 Holds = list[Hold]
 
@@ -24,11 +24,18 @@ Holds = list[Hold]
 class FaultHistory:
     """The faults of a run, indexed to find out which tokens the server has lost, and when."""
 
-    def __init__(self, journal: list[FaultRecord], holds: Holds, slow: Iterable[FaultRecord] = ()) -> None:
+    def __init__(
+        self,
+        journal: list[FaultRecord],
+        holds: Holds,
+        slow: Iterable[FaultRecord] = (),
+        resent: Iterable[str] = (),
+    ) -> None:
         self.journal = journal
         self.deleted = {fault.token: fault for fault in journal if fault.kind == "delete"}
         self.emptied = [fault for fault in journal if fault.kind == "restart_empty"]
         self.migrations = [fault for fault in journal if fault.kind == "migrate"]
+        self.resent = set(resent)  # the tokens whose release a proxy has seen on more than one connection
         self.stopped = [fault for fault in journal if fault.kind == "stop_beyond"]
         # The periods in which a process was delayed for any reason. `worker` is empty for the controller.
         self.slow = sorted(slow, key=lambda slow: slow.begin)
@@ -123,7 +130,7 @@ def check_loss_reports(holds: Holds, faults: FaultHistory) -> list[str]:
         violations += _check_hand_offs(group)
     for token, fault in faults.deleted.items():
         group = sorted(by_token.get(token, []), key=lambda hold: hold.acquired_at)
-        if group and not _release_may_be_resent(group[-1], faults):
+        if group:
             violations += _check_reported_in_time(group[-1], fault.end, faults, "the key was deleted")
     return violations
 
@@ -150,27 +157,30 @@ def _check_reported_in_time(hold: Hold, since: float, faults: FaultHistory, why:
     """Check that a hold whose key vanished at `since` learned of that by its next renewal."""
     known = max(since, hold.acquired_at)
     limit = faults.deadline(hold.worker, known, hold.ex / 3)
+    if hold.token in faults.deleted:
+        # A restart can delay the renewal that would find the deletion, so the time counts from the restart's end.
+        for fault in sorted(faults.emptied, key=lambda fault: fault.begin):
+            if fault.begin < limit:
+                limit = max(limit, faults.deadline(hold.worker, fault.end, hold.ex / 3))
     ends = [at for at in (hold.lost_at, hold.left) if at is not None]
     if not ends or min(ends) > limit:
         return [f"loss: {hold.hold}: {why} at {since:.4f}, not reported by {limit:.4f}"]
-    if not hold.loss_reports and not _release_may_be_redirected(hold, faults):
+    # A resent release cannot report a loss, because its first attempt may have deleted the key.
+    if not (hold.loss_reports or hold.token in faults.resent or _release_outlasted_lease(hold, faults)):
         return [f"loss: {hold.hold}: {why} at {since:.4f}, on_lost was not called"]
     return []
 
 
-def _release_may_be_redirected(hold: Hold, faults: FaultHistory) -> bool:
-    """Return whether a slot moved during the hold. A redirected release reports no loss, as it may be sent twice."""
-    return hold.left is not None and any(
-        fault.begin < hold.left + SLACK and faults.first_acquired_at[hold.token] < fault.end
-        for fault in faults.migrations
-    )
+def _release_outlasted_lease(hold: Hold, faults: FaultHistory) -> bool:
+    """Return whether a restart or a migration kept the release waiting until the lease had ended.
 
-
-def _release_may_be_resent(hold: Hold, faults: FaultHistory) -> bool:
-    """Return whether the release may have been resent. The second reply then cannot tell a loss from a success."""
-    return hold.left is not None and any(
-        fault.begin - LATE_RELEASE < hold.left < fault.end + LATE_RELEASE for fault in faults.emptied
-    )
+    The key's expiry then counts as the release, so the call returns without a reply that could show a loss.
+    """
+    if hold.left is None or hold.released is None or hold.released < hold.until:
+        return False
+    restarts = [fault for fault in faults.emptied if hold.left < fault.end + RECONNECT_TIME]
+    migrations = [fault for fault in faults.migrations if faults.first_acquired_at[hold.token] < fault.end]
+    return hold.left < hold.until and any(fault.begin < hold.until for fault in restarts + migrations)
 
 
 def _check_suspension(hold: Hold, faults: FaultHistory) -> list[str]:

@@ -100,7 +100,7 @@ class Run:
         await self._server.start()
         self._register = RegisterProcess.start(self._directory)
         for index in range(setup.workers):
-            proxy = ChaosProxy(HOST, *self._server.ports)
+            proxy = ChaosProxy(HOST, *self._server.ports, records_releases=setup.plan == "unsafe")
             await proxy.start()
             self._proxies.append(proxy)
             version = setup.version_of(index)
@@ -143,6 +143,10 @@ class Run:
         report = await register.ask("report")
         register.close()
         return injector.journal(), report, problems
+
+    def resent_tokens(self) -> set[str]:
+        """Return the tokens whose release was sent again over another connection, after a disconnect or redirect."""
+        return {token for proxy in self._proxies for token, count in proxy.releases.items() if count > 1}
 
     def _record_delay(self, began: float, ended: float) -> None:
         self.slow.append(FaultRecord("slow", began, ended))
@@ -205,7 +209,7 @@ async def _run(setup: Setup, directory: Path) -> Verdict:
     finally:
         await run.end()
     holds, slow = read_logs(directory)
-    history = checkers.FaultHistory(journal, holds, slow + run.slow)
+    history = checkers.FaultHistory(journal, holds, slow + run.slow, run.resent_tokens())
     violations = problems + check_all(setup, history, report, holds)
     family = claims.read_claims(read_lines(directory, "family-*.log"))
     violations += claims.check_claims(family, journal)

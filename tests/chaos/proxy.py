@@ -1,4 +1,4 @@
-"""A TCP proxy that injects network faults. Unlike `support.proxy`, it forwards bytes without parsing commands."""
+"""A TCP proxy that injects network faults. Unlike `support.proxy`, it forwards bytes instead of whole commands."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import contextlib
 import functools
 from collections import Counter
 
-from support.looped import reset
+from support.looped import command_of, reset
 
 HOST = "127.0.0.1"
 LATE_DELIVERY_TIMEOUT = (
@@ -15,6 +15,15 @@ LATE_DELIVERY_TIMEOUT = (
 )
 # Cluster clients reconnect often in an outage. An overloaded proxy that accepts them all runs out of descriptors.
 BACKLOG = 8
+
+
+def released_token(words: list[bytes]) -> str | None:
+    """Return the token, without its label, if the command is the RELEASE or LEAVE of a `Redisson`."""
+    match words:
+        case [b"EVAL" | b"EVALSHA", _, b"1", key, value] | [_, _, b"2", key, _, b"LEAVE", value, *_]:
+            if key.startswith(b"redisson:"):
+                return value.decode().partition(":")[0]
+    return None
 
 
 class _Link:
@@ -29,6 +38,8 @@ class _Link:
         self.has_delayed_request = False
         self.first_reply_delay = 0.0  # seconds
         self.was_cut = False
+        self.unparsed = bytearray()  # the start of the client's next command
+        self.released: set[str] = set()  # the tokens whose release the client has sent
 
     def cut(self) -> None:
         """Disconnect the client. A delayed request still reaches the server afterwards."""
@@ -40,9 +51,16 @@ class _Link:
 
 
 class ChaosProxy:
-    """Listens at `ports[target]` for each target port, between `start` and `stop`. A fault affects all of them."""
+    """Listens at `ports[target]` for each target port, between `start` and `stop`. A fault affects all of them.
 
-    def __init__(self, target_host: str, *target_ports: int) -> None:
+    Attributes:
+        releases: With `records_releases`, the number of connections over which each token's release has arrived.
+            A repetition on the same connection, as after NOSCRIPT, does not count, because it can still report a loss.
+    """
+
+    def __init__(self, target_host: str, *target_ports: int, records_releases: bool = False) -> None:
+        self._records_releases = records_releases
+        self.releases: Counter[str] = Counter()
         self._host, self._targets = target_host, target_ports
         self._listeners: list[asyncio.Server] = []
         self._links: set[_Link] = set()
@@ -144,6 +162,10 @@ class ChaosProxy:
         down = asyncio.ensure_future(self._pump(from_server, writer, link, "down"))
         try:
             await asyncio.wait((up, down), return_when=asyncio.FIRST_COMPLETED)
+            if self._records_releases and not (reader.at_eof() or link.has_delayed_request):
+                up.cancel()
+                await asyncio.wait((up,))
+                await self._record_until_closed(reader, link)
             writer.close()
             if link.has_delayed_request:
                 await asyncio.wait((up,), timeout=LATE_DELIVERY_TIMEOUT)
@@ -154,11 +176,27 @@ class ChaosProxy:
             await asyncio.gather(up, down, return_exceptions=True)
             to_server.close()
 
+    async def _record_until_closed(self, reader: asyncio.StreamReader, link: _Link) -> None:
+        """Send FIN but keep reading, because the client may send a release before it notices the disconnect."""
+        with contextlib.suppress(OSError):
+            link.client.write_eof()
+            while chunk := await reader.read(65536):
+                self._record_releases(link, chunk)
+
+    def _record_releases(self, link: _Link, chunk: bytes) -> None:
+        link.unparsed += chunk
+        while (words := command_of(link.unparsed)) is not None:
+            if (token := released_token(words)) and token not in link.released:
+                link.released.add(token)
+                self.releases[token] += 1
+
     async def _pump(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, link: _Link, direction: str
     ) -> None:
         with contextlib.suppress(OSError):
             while chunk := await reader.read(65536):
+                if self._records_releases and direction == "up":
+                    self._record_releases(link, chunk)
                 if self._dead[direction] > 0 or direction in link.dead_directions:
                     link.dead_directions.add(direction)
                     continue

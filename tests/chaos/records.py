@@ -8,6 +8,7 @@ Each line is a JSON list of an event, the name of a hold, a time on the shared c
     blocked   end                         the hold has blocked the event loop from the event's time until `end`
     kept_gil  end, can rescue             likewise with the GIL; releases before 0.6 have no rescue thread
     left                                  release() is called next
+    released                              release() has returned or raised
     lost                                  on_lost was called
     refused                               the register has refused a write
     slow      end                         the event loop was delayed; this event names a worker, not a hold
@@ -40,6 +41,7 @@ class Hold:
     kept_gil: list[tuple[float, float]] = field(default_factory=list)
     can_rescue: bool = True
     left: float | None = None
+    released: float | None = None
     loss_reports: list[float] = field(default_factory=list)  # the calls of on_lost
     refused: float | None = None
     renewed: bool = False
@@ -104,6 +106,8 @@ def _apply(hold: Hold, event: str, at: float, more: list[Any]) -> None:
         hold.kept_gil.append((at, end))
     elif event == "left":
         hold.left = at
+    elif event == "released":
+        hold.released = at
     elif event == "lost":
         hold.loss_reports.append(at)
     elif event == "refused":

@@ -174,15 +174,18 @@ class Worker:
             blocking_timeout=WAIT_TIMEOUT,
             on_lost=self._on_lost,
         )
-        if rng.random() < 0.3:
-            async with lock as entered:
-                if entered is not None:
+        try:
+            if rng.random() < 0.3:
+                async with lock as entered:
+                    if entered is not None:
+                        await self._work(lock, ex, rng, register, hold)
+            elif await self._acquire(lock, rng):
+                try:
                     await self._work(lock, ex, rng, register, hold)
-        elif await self._acquire(lock, rng):
-            try:
-                await self._work(lock, ex, rng, register, hold)
-            finally:
-                await lock.release()
+                finally:
+                    await lock.release()
+        finally:
+            self._log.add("released", hold, now())
 
     async def _acquire(self, lock: Redisson, rng: random.Random) -> bool:
         """Return whether the lock was acquired. In the safe plan, some acquires are cancelled while they wait."""

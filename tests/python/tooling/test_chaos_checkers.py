@@ -10,13 +10,19 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+import redis.asyncio
 from chaos import checkers
 from chaos.controller import Setup, run_plan
 from chaos.plan import PLANS, RATE, WORKERS, counts, make_plan, seed_of_commit
 from chaos.proxy import HOST, ChaosProxy
 from chaos.records import FaultRecord, Hold, read_holds, read_slow
 from chaos.register import Register, answer
+from support.proxy import Proxy
 from support.servers import Server
+from support.waiting import aeventually
+
+from aioredlock_c import LockNotOwnedError, Redisson
+from aioredlock_c._transport.resp import packed
 
 NO_FAULTS = checkers.FaultHistory([], [])
 
@@ -71,8 +77,10 @@ def test_a_hold_is_read_from_its_events() -> None:
             ("entered", "1.0/2-3", 5.1, 7),
             ("checked", "1.0/2-3", 5.2, True, 6.3),
             ("left", "1.0/2-3", 5.8),
+            ("released", "1.0/2-3", 5.85),
         )
     )
+    assert hold.released == 5.85
     assert (hold.key, hold.token, hold.number, hold.worker) == ("k", "t", 7, "1.0")
     assert (hold.entered, hold.until, hold.left, hold.renewed, hold.lost_at) == (5.1, 6.3, 5.8, True, None)
 
@@ -267,10 +275,10 @@ def test_an_overlap_with_a_hold_that_began_long_before_is_found() -> None:
 # ---- loss reports ----
 
 
-def loss_violations(hold: Hold, *faults: FaultRecord) -> list[str]:
+def loss_violations(hold: Hold, *faults: FaultRecord, resent: Iterable[str] = ()) -> list[str]:
     slow = [fault for fault in faults if fault.kind == "slow"]
     return checkers.check_loss_reports(
-        [hold], checkers.FaultHistory([f for f in faults if f not in slow], [hold], slow)
+        [hold], checkers.FaultHistory([f for f in faults if f not in slow], [hold], slow, resent)
     )
 
 
@@ -309,19 +317,30 @@ def test_a_loss_must_be_reported_after_a_local_hand_off_too() -> None:
 def test_a_loss_that_the_release_finds_must_be_reported() -> None:
     assert loss_violations(held("a", 1.0, 2.0, left=1.4, loss_reports=[1.41]), DELETED) == []
     assert loss_violations(held("a", 1.0, 2.0, left=1.4), DELETED) != []
-    # A release that is resent over a new connection also finds no key if its first attempt has succeeded.
-    assert loss_violations(held("a", 1.0, 2.0, left=1.4), DELETED, EMPTIED) == []
 
 
-@pytest.mark.parametrize(
-    ("begin", "end", "excused"), [(0.1, 0.9, False), (0.9, 1.2, True), (1.35, 2.0, True), (3.0, 4.0, False)]
-)
-def test_a_release_during_or_after_a_migration_need_not_report_a_loss(
-    begin: float, end: float, excused: bool
-) -> None:
-    migration = FaultRecord("migrate", begin, end)
-    assert (loss_violations(held("a", 1.0, 2.0, left=1.4), DELETED, migration) == []) is excused
-    assert loss_violations(held("a", 1.0, 9.0, left=5.0), DELETED, migration) != []  # a renewal was due
+def test_a_resent_release_excuses_only_the_loss_that_it_would_have_found() -> None:
+    hold = held("a", 1.0, 9.0, left=1.4)
+    assert loss_violations(hold, DELETED, resent=[hold.token]) == []
+    assert loss_violations(hold, DELETED, resent=["token of b"]) != []
+    assert loss_violations(replace(hold, left=5.0), DELETED, resent=[hold.token]) != []  # a renewal was due
+    assert loss_violations(replace(hold, checks=[(1.35, False)]), DELETED, resent=[hold.token]) != []
+
+
+@pytest.mark.parametrize("fault", [EMPTIED, FaultRecord("migrate", 1.3, 1.5)])
+def test_a_restart_or_migration_excuses_only_a_release_that_outlasts_its_lease(fault: FaultRecord) -> None:
+    hold = held("a", 1.0, 2.0, left=1.4, released=2.01)
+    assert loss_violations(hold, DELETED, fault) == []
+    assert loss_violations(replace(hold, released=1.9), DELETED, fault) != []
+    assert loss_violations(hold, DELETED, replace(fault, begin=-2.0, end=-1.0)) != []
+    assert loss_violations(hold, DELETED, replace(fault, begin=3.0, end=4.0)) != []
+
+
+def test_a_restart_gives_more_time_to_report_a_deleted_key() -> None:
+    hold = held("a", 1.0, 2.5, loss_reports=[2.1], left=2.2)
+    assert loss_violations(hold, DELETED) != []
+    assert loss_violations(hold, DELETED, EMPTIED) == []
+    assert loss_violations(hold, DELETED, replace(EMPTIED, begin=2.0, end=2.05)) != []
 
 
 def test_a_delayed_process_gets_more_time_to_report_a_loss() -> None:
@@ -568,6 +587,53 @@ def test_a_delayed_request_reaches_the_server_after_a_disconnect() -> None:
         assert await proxy.cut(-1, "rst") and not arrived.is_set()
         await asyncio.wait_for(arrived.wait(), 5)
         await fault
+        writer.close()
+        await proxy.stop()
+        target.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_resent", [False, True])
+def test_proxy_sees_a_release_twice_if_it_cannot_report_a_loss(
+    any_server: Server, key: str, is_resent: bool
+) -> None:
+    async def main(upstream: Proxy) -> None:
+        proxy = ChaosProxy(HOST, upstream.port, records_releases=True)
+        await proxy.start()
+        async with redis.asyncio.Redis(host=HOST, port=proxy.port) as client:
+            lock = Redisson(client, key=key, ex=1000)
+            async with lock:
+                pass  # loads the script, so that the next release sends its digest
+            assert await lock.acquire()
+            token = lock.uuid()
+            assert await client.delete(f"redisson:{key}")
+            if is_resent:
+                upstream.cut_at("LEAVE", keep=0)
+                await lock.release()
+            else:
+                upstream.errors[len(upstream.requests)] = "NOSCRIPT No matching script"
+                with pytest.raises(LockNotOwnedError):
+                    await lock.release()
+        await proxy.stop()
+        assert len(upstream.of("LEAVE")) >= 3
+        assert proxy.releases[token] == (2 if is_resent else 1)
+
+    with Proxy(any_server.host, any_server.port) as upstream:
+        asyncio.run(main(upstream))
+
+
+def test_proxy_sees_a_release_that_is_sent_after_the_server_has_disconnected() -> None:
+    async def main() -> None:
+        target = await asyncio.start_server(lambda _, writer: writer.close(), HOST, 0)
+        proxy = ChaosProxy(HOST, target.sockets[0].getsockname()[1], records_releases=True)
+        await proxy.start()
+        reader, writer = await asyncio.open_connection(HOST, proxy.port)
+        assert await reader.read() == b""
+        writer.write(packed("EVALSHA", "digest", 1, "redisson:k", "renewed:label", 1000))
+        writer.write(packed("EVALSHA", "digest", 1, "redisson:k", "released:label"))
+        await aeventually(lambda: "released" in proxy.releases)
+        assert proxy.releases == {"released": 1}
         writer.close()
         await proxy.stop()
         target.close()
