@@ -18,7 +18,7 @@ SHARED_EXPORTS = """
     ReadWriteLock Semaphore label_locks locked protect_locks stats watch_locks
 """
 EXPORTS = {
-    "aioredlock_c": f"{SHARED_EXPORTS} Redisson Relay aclose",
+    "aioredlock_c": f"{SHARED_EXPORTS} Redisson Relay aclose run_as_leader",
     "aioredlock_c.sync": SHARED_EXPORTS,
     "aioredlock_c.holders": "Held Holders PAGE PERMITS Waiter everywhere",
     "aioredlock_c.testing": "Server server",
