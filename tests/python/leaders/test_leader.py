@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 import contextvars
 import gc
+import logging
+import re
 import signal
 import sys
 import traceback
@@ -202,6 +204,28 @@ def test_no_round_begins_without_a_valid_lease(run, any_server, key, caplog, end
     run(main, any_server)
 
 
+def test_each_election_is_logged_once_at_level_info(run, any_server, key, caplog):
+    def elections():
+        return [level for _, level, text in caplog.record_tuples if "is elected" in text and key in text]
+
+    async def main(client):
+        await (other := Lock(client, key, lease=LONG_LEASE)).acquire()
+        async with leading(client, key, succeed, interval=INTERVAL) as leader:
+            await aeventually(lambda: stats(client)["waiting_now"])
+            assert not elections()
+            await other.release()
+            await leader.timers.fire(INTERVAL)
+            await leader.has_begun(2)
+            assert elections() == [logging.INFO]
+            leader.lose()
+            await leader.timers.fire(REJOIN)
+            await leader.has_begun(3)
+            assert elections() == [logging.INFO] * 2
+
+    caplog.set_level(logging.INFO, "aioredlock_c")
+    run(main, any_server)
+
+
 def test_a_leader_without_its_lock_does_not_wait_for_another_interval(run, any_server, key):
     async def main(client):
         async with leading(client, key, succeed, interval=INTERVAL) as leader:
@@ -263,7 +287,8 @@ def test_the_traceback_of_a_timeout_leads_through_generators(run, any_server, ke
             await leader.has_begun()
             await leader.timers.fire(WORK_TIMEOUT)
             await leader.timers.reach(REJOIN)
-            assert "in hang\n" in tracebacks(caplog)[0]
+            names = re.findall(r", in (work|transaction|hang)\n", tracebacks(caplog)[0])
+            assert names == ["work", "transaction", "hang"]
 
     run(main, any_server)
 
