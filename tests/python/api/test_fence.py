@@ -71,6 +71,9 @@ class Bank:
     def balance(self) -> int:
         return int(self._db.execute("SELECT balance FROM account").fetchone()[0])
 
+    def insert_without_token(self, balance: int) -> None:
+        self._db.execute("REPLACE INTO account (id, balance) VALUES (17, ?)", [balance])
+
     def deposits(self, amount: int, stop: int = -1) -> subprocess.Popen[bytes]:
         """Start a process that deposits, and return when it has exited or stopped."""
         command = [sys.executable, "-c", SUSPENDED, str(amount), self._source, str(stop), *self._edits]
@@ -118,6 +121,13 @@ def test_a_suspended_holder_cannot_write_during_its_successors_hold(bank: Bank, 
     assert resume(slow) == 1
     assert resume(successor) == 0
     assert bank.balance == 105
+
+
+@pytest.mark.slow
+def test_a_row_that_was_inserted_without_a_token_can_be_claimed(bank: Bank) -> None:
+    bank.insert_without_token(40)
+    assert bank.deposits(5).returncode == 0
+    assert bank.balance == 45
 
 
 # The well-known variant with one UPDATE: the row has no newer token yet when the suspended process resumes.

@@ -13,7 +13,7 @@ from support import fixtures, pages
 from support.servers import HOST
 from support.waiting import HANG_TIMEOUT, aeventually, eventually
 
-from aioredlock_c import Lock
+from aioredlock_c import Lock, stats
 from aioredlock_c.holders import Holders
 
 own_server, programs = fixtures.own_server, fixtures.programs
@@ -21,11 +21,12 @@ own_server, programs = fixtures.own_server, fixtures.programs
 pytestmark = [pytest.mark.slow, fixtures.needs_cancel]
 
 KEY = "lock:account:1"
-FORMS = ["deposits", "decorated", "lock_first", "lock_last"]
+FORMS = ["deposits", "decorated", "lock_first", "lock_last", "refreshing"]
 PATIENT = ("blocking_timeout=5", "blocking_timeout=60")
 
 # The other forms that the page advises, and a wrong one. Their authentication loads the row too.
 MORE_ENDPOINTS = """
+from fastapi import HTTPException
 from aioredlock_c import locked
 
 async def authenticate(account_id: int, session: Session):
@@ -34,11 +35,12 @@ async def authenticate(account_id: int, session: Session):
 async def add(session, account_id, amount):
     account = await session.get_one(Account, account_id, populate_existing=True)
     account.balance += amount
+    return account
 
 user, held = Depends(authenticate), Depends(account_lock, scope="function")
 app.post("/deposits/{account_id}", dependencies=[user])(deposit)
 
-@locked(redis, "lock:account:{account_id}", blocking_timeout=5)
+@locked(redis, "lock:account:{account_id}", blocking_timeout=5, on_lost="cancel")
 async def add_and_commit(session, account_id, amount):
     async with session.begin():
         await add(session, account_id, amount)
@@ -52,6 +54,25 @@ async def decorated(account_id: int, amount: int, session: Session):
 @app.post("/lock_last/{account_id}", dependencies=[user, held])
 async def with_dependency(account_id: int, amount: int, session: Session):
     await add(session, account_id, amount)
+
+@app.post("/refreshing/{account_id}", dependencies=[user])
+async def refreshing(account_id: int, amount: int, session: Session, lock=held):
+    account = await add(session, account_id, amount)
+    await session.flush()
+    lock.ensure_held(2)
+    await session.commit()
+    await session.refresh(account)
+
+async def always_commit(session: Session):  # as a middleware does, which sees a refusal only as a response
+    try:
+        yield
+    finally:
+        await session.commit()
+
+@app.post("/refused/{account_id}", dependencies=[Depends(always_commit), held])
+async def refused(account_id: int, amount: int, session: Session):
+    await add(session, account_id, amount)
+    raise HTTPException(400)
 
 async def committing_session(session: Session):
     yield session
@@ -181,7 +202,7 @@ def test_a_snapshot_from_before_the_lock_is_not_used(own_server, database, form)
     assert balance(database) == 11
 
 
-@pytest.mark.parametrize("form", ["deposits", "lock_last"])
+@pytest.mark.parametrize("form", ["deposits", "lock_last", "refreshing"])
 def test_409_when_busy_and_503_without_a_commit_after_a_loss_or_in_an_outage(own_server, database, form):
     locks = []
 
@@ -206,3 +227,46 @@ def test_409_when_busy_and_503_without_a_commit_after_a_loss_or_in_an_outage(own
 
     asyncio.run(main())
     assert balance(database) == 0
+
+
+@pytest.mark.parametrize(
+    ("mistakes", "expected"),
+    [
+        pytest.param([], 0, id="as advised"),
+        pytest.param([("await session.rollback()", "pass")], 1, id="no rollback"),
+    ],
+)
+def test_a_commit_after_the_release_does_not_store_a_refused_deposit(
+    own_server, database, mistakes, expected
+):
+    async def main():
+        async with worker(own_server, *mistakes) as module:
+            assert (await module.post("refused")).status_code == 400
+
+    asyncio.run(main())
+    assert balance(database) == expected
+
+
+@pytest.mark.mutual_exclusion
+@pytest.mark.parametrize(
+    ("mistakes", "expected"),
+    [
+        pytest.param([], 10, id="as advised"),
+        pytest.param([(', on_lost="cancel"', "")], 1, id="not cancelled"),
+    ],
+)
+def test_a_decorated_deposit_does_not_overwrite_that_of_the_next_holder(
+    own_server, database, mistakes, expected
+):
+    async def main():
+        async with worker(own_server, *mistakes) as module, worker(own_server) as other:
+            request, resume = await post_until_write(module, "decorated")
+            await other.redis.delete(KEY)
+            async with Lock(other.redis, KEY):
+                database.execute("UPDATE account SET balance = 10")
+            await aeventually(lambda: stats(module.redis)["lost"], HANG_TIMEOUT)
+            resume()
+            assert (await request).status_code == 503
+
+    asyncio.run(main())
+    assert balance(database) == expected

@@ -208,7 +208,7 @@ def test_workers_stay_healthy_and_elect_a_leader_after_a_loss_and_an_outage(
 ):
     with proxy_before(own_server) as proxy:
         programs.use_server(proxy.url)
-        workers = start_workers(lease=1.5)
+        workers = start_workers(lease=4)  # four times the argument of ensure_held()
 
         def losses():
             return sum(worker.program.output.count("was lost") for worker in workers)

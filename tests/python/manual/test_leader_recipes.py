@@ -1,20 +1,22 @@
 """The leader election recipes."""
 
-import asyncio
+import collections
+import contextlib
 import re
 import signal
 import subprocess
-import sys
-import types
+import threading
+from datetime import datetime, timedelta, timezone
 
 import pytest
+from redis import Redis
 from support import fixtures, pages
 from support.exclusion import assert_exclusive
 from support.proxied import proxy_before
 from support.released import ROOT, build_release
-from support.waiting import HANG_TIMEOUT, aeventually, eventually
+from support.waiting import HANG_TIMEOUT, eventually
 
-from aioredlock_c import run_as_leader
+from aioredlock_c import Lock, LockLostError, sync
 
 own_server, programs = fixtures.own_server, fixtures.programs
 
@@ -39,11 +41,14 @@ def has_waiters(server):
 
 def state(replica):
     """Return "leading" or "stepped down", whichever the replica has reported last."""
-    stepped_down = "stepped down" if "leader_sync" in replica.process.args else "lock 'lock:leader' was lost"
+    # In an outage, the margin of ensure_held() ends the work before the lock is lost.
+    stepped_down = r"lock 'lock:leader' was lost|\S+LockLostError: "
+    if "leader_sync" in replica.process.args:
+        stepped_down = "stepped down"
     states = [
         line if line == "leading" else "stepped down"
         for line in replica.lines
-        if line == "leading" or line.startswith(stepped_down)
+        if line == "leading" or re.match(stepped_down, line)
     ]
     return states[-1] if states else None
 
@@ -78,7 +83,7 @@ def test_sigterm_ends_a_wait_and_hands_over_a_term(recipe, own_server, programs)
 def test_a_leader_steps_down_and_campaigns_again(recipe, own_server, programs):
     with proxy_before(own_server) as proxy:
         programs.use_server(proxy.url)
-        replica = programs.script(REPLICA, recipe, "0.6")
+        replica = programs.script(REPLICA, recipe, "4")  # four times the argument of ensure_held()
         eventually(lambda: state(replica) == "leading", 30)
 
         own_server.admin().set("lock:leader", "another replica")
@@ -125,23 +130,45 @@ def test_the_recipe_of_0_9_shares_its_key_with_run_as_leader(own_server, program
 
 
 @pytest.mark.slow
-@fixtures.needs_cancel
-def test_the_scheduler_stops_with_its_term(run, any_server, key, monkeypatch):
-    locks = []
-
-    async def work(lock):
-        locks.append(lock)
-
+@pytest.mark.wall_clock
+@pytest.mark.parametrize("name", ["leader.py", "leader_app.py"])
+def test_a_leader_begins_no_write_in_the_last_second_of_its_lease(run, any_server, key, name, capsys):
     async def main(client):
-        task = asyncio.create_task(run_as_leader(client, key, recipe.schedule))
-        await aeventually(lambda: locks, HANG_TIMEOUT)
-        await client.delete(key)
-        assert not await locks[0].owned()
-        await aeventually(lambda: len(locks) - locks.count(locks[0]) >= 2, HANG_TIMEOUT)
-        task.cancel()
-        await asyncio.wait([task])
+        async with Lock(client, key, lease=0.9) as lock:
+            with pytest.raises(LockLostError):
+                await recipe.work(lock)
 
-    monkeypatch.setitem(sys.modules, "leader", types.SimpleNamespace(work=work))
-    recipe = pages.imported("scheduling.py", any_server.url)
+    recipe = pages.imported(name, any_server.url)
     run(main, any_server)
-    assert locks == sorted(locks, key=locks.index)  # the two schedulers did not alternate
+    assert "leading" not in capsys.readouterr().out
+
+
+@pytest.mark.slow
+@pytest.mark.wall_clock
+def test_two_schedulers_run_a_locked_job_once_for_each_tick(own_server):
+    from apscheduler.events import EVENT_JOB_EXECUTED
+    from apscheduler.schedulers.background import BackgroundScheduler
+
+    (example,) = (block.code for block in pages.snippets() if block.anchor == "run-a-python-job-on-one-host")
+    source = example.partition("print(")[0].replace("at_least=300", "at_least=1")
+    results, turn = collections.defaultdict(list), threading.Lock()
+    start = datetime.now(timezone.utc) + timedelta(seconds=1)
+
+    def in_turn(job):
+        with turn:  # the calls never overlap, so the job's lock alone would let both run
+            return job()
+
+    def record(event):
+        results[event.scheduled_run_time].append(event.retval)
+
+    with contextlib.ExitStack() as stack:
+        for _ in range(2):
+            names = {"redis": stack.enter_context(Redis.from_url(own_server.url)), "locked": sync.locked}
+            exec(source, names)
+            scheduler = BackgroundScheduler(timezone=timezone.utc)
+            scheduler.add_job(in_turn, "cron", [names["send_digest"]], second="*/3", start_date=start)
+            scheduler.add_listener(record, EVENT_JOB_EXECUTED)
+            scheduler.start()
+            stack.callback(scheduler.shutdown)
+        eventually(lambda: len(results) > 3, HANG_TIMEOUT)
+    assert [sorted(results[tick]) for tick in sorted(results)[:3]] == [["sent", "skipped"]] * 3

@@ -12,7 +12,7 @@ from support import fixtures, pages
 from support.fixtures import needs_cancel
 from support.recipes import Programs
 from support.servers import Server
-from support.waiting import eventually
+from support.waiting import HANG_TIMEOUT, eventually
 
 from aioredlock_c import Lock, LockNotAcquiredError
 
@@ -39,6 +39,33 @@ def test_each_process_takes_the_lock_of_a_missing_value_once(own_server: Server)
         assert aioredlock_c.stats(module.redis)["acquired"] == 1
 
     asyncio.run(main(pages.imported("cache.py", own_server.url)))
+
+
+@pytest.mark.slow
+@pytest.mark.wall_clock
+def test_a_computation_that_hangs_lets_another_process_fill_the_cache(run, own_server):
+    first, second = (pages.imported("cache.py", own_server.url) for _ in range(2))
+    started, resumed = asyncio.Event(), asyncio.Event()
+
+    def hasty_lock(*arguments, at_most=None, **options):
+        return Lock(*arguments, at_most=at_most and 1, **options)
+
+    async def hang():
+        started.set()
+        await resumed.wait()
+        return b"late"
+
+    async def main():
+        async with first.redis, second.redis:
+            hanging = asyncio.create_task(first.cached("prices", hang))
+            await started.wait()
+            reading = second.cached("prices", second.compute_prices)
+            assert await asyncio.wait_for(reading, HANG_TIMEOUT) == b"1.99"
+            resumed.set()
+            assert await hanging == b"late"  # the loss is no error
+
+    first.Lock = hasty_lock
+    run(main)
 
 
 @pytest.mark.slow
