@@ -13,7 +13,7 @@ from benchmarks.bench import Bench, Check, Row
 from benchmarks.stats import Spread
 
 TITLE = "a fleet: 400 clients overload a lock, 100 readers wait for a writer, 1,000 waiters are idle"
-TARGET = "held >= 0.9 x redis-py's share; readers enter within 20 round trips; <= 300 commands per second"
+TARGET = "held >= 0.9 x redis-py's share; readers enter within 20 round trips; <= 600 commands per second"
 
 ROUND_TRIP = 0.02  # seconds
 HOLD = 2.5 * ROUND_TRIP
@@ -141,7 +141,8 @@ def idle(bench: Bench, size: Size, row: Row) -> float:
         rates[kind] = commands / size.seconds * size.idle_waiters / count
         overlaps += result["overlaps"]
     what = f"{size.idle_waiters:,} idle waiters: commands per second"
-    row.checks.append(Check(what, Spread.of([rates["timed Lock"]]), 300, unit=""))
+    # Each command of a waiter comes with a receipt, so this allows 300 of each.
+    row.checks.append(Check(what, Spread.of([rates["timed Lock"]]), 600, unit=""))
     row.table.append(
         (what, f"{rates['timed Lock']:,.0f}", f"{rates['redis-py']:,.0f}, scaled from {sample} waiters")
     )
