@@ -11,9 +11,11 @@ from pathlib import Path
 import pytest
 from support.released import EXPORTS, RELEASES, ROOT, build_release
 
-# One release of each minor version, because each needs a process: 0.8.5 stands for 0.8.0 to 0.8.4 too.
+# Only the last release of each minor version, because each needs a process.
 MIXED_RELEASES = tuple(
-    commit for commit in EXPORTS if commit not in ("0a6efc1", "e0c0511", "32fa1bb", "db8192f", "d839bd8")
+    commit
+    for commit in EXPORTS
+    if commit not in ("0a6efc1", "e0c0511", "32fa1bb", "db8192f", "d839bd8", "5d34042")
 )
 WITHOUT_RESCUE_THREAD = RELEASES[: RELEASES.index("a0b2fe4")]  # those before version 0.6
 

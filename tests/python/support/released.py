@@ -36,6 +36,7 @@ RELEASES = (
     "c9ffd75",  # version 0.8.5
     "4382a17",  # version 0.9.0
     "5d34042",  # version 0.10.0
+    "a535bbd",  # version 0.10.1
 )
 # The lock types of the releases from which a rolling upgrade is tested by default: 0.2, and each one from 0.3 on.
 EXPORTS = {"6e18bed": ("Lock", "Redisson", "Semaphore")} | dict.fromkeys(
