@@ -25,9 +25,14 @@ async def plain(lock, failure):
 
 
 async def checking(lock, failure):
+    rounds = 0
     while not failure.is_set():
         lock.ensure_held()
         await asyncio.wait_for(asyncio.create_task(iterations(0)), HANG_TIMEOUT)
+        rounds += 1
+        # On Python 3.11, work that awaits only wait_for() can swallow every cancellation, and is then abandoned.
+        if rounds % 5 == 0:
+            await iterations(1)
     raise KeyError("a bug")
 
 
