@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import gc
 import random
+import sys
 
 import pytest
 from leaders.leading import INTERVAL, REJOIN, STOP_TIMEOUT, WORK_TIMEOUT, hang, hang_in_clean_ups, leading
@@ -31,7 +32,7 @@ async def checking(lock, failure):
         await asyncio.wait_for(asyncio.create_task(iterations(0)), HANG_TIMEOUT)
         rounds += 1
         # On Python 3.11, work that awaits only wait_for() can swallow every cancellation, and is then abandoned.
-        if rounds % 5 == 0:
+        if sys.version_info < (3, 12) and rounds % 5 == 0:
             await iterations(1)
     raise KeyError("a bug")
 
