@@ -215,6 +215,8 @@ class Worker:
         end = at + (rng.uniform(0.0, 0.06) if rng.random() < 0.85 else rng.uniform(0.3, 2.0 * ex))
         while True:
             checked_at, held = now(), lock.is_locked()
+            if not held:  # the lease may have ended while the process was preempted between those two calls
+                checked_at = now()
             until = lease_end(lock)
             log.add("checked", hold, checked_at, held, until)
             if not held or checked_at >= end or not number or self._finishing.is_set():
