@@ -113,6 +113,8 @@ def test_one_cancellation_ends_the_call_and_leaves_nothing(run, any_server, key,
         await aclose(client)
         await aeventually(lambda: len(asyncio.all_tasks()) == 1, what="a task is left")
 
+    gc.collect()  # the tasks of an earlier test that has failed would log too
+    caplog.clear()
     run(main, any_server)
     for record in caplog.records:
         record.exc_info = None  # a traceback would keep a task from being collected
